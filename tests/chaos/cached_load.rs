@@ -13,6 +13,10 @@ use super::network::Place;
 /// The first servers have a Redis front end.
 pub(super) const FRONT_ENDS: usize = 3;
 
+/// The databases of the variables.
+pub(super) const QUORUM_KEYS: u8 = 100;
+pub(super) const REGISTERS: u8 = 101;
+
 const KEYS_OF_A_KIND: usize = 3;
 
 /// Readers outwait a freeze, because the first replies after it are the most likely to be stale.
@@ -99,11 +103,11 @@ impl Load {
         let mut variables = Vec::new();
         for key in 0..KEYS_OF_A_KIND {
             let fill = format!("HSET hash{key} {}", fields.join(" "));
-            Connection::open(0, 1, READ_TIMEOUT).unwrap().ask(&fill).unwrap();
+            Connection::open(0, REGISTERS, READ_TIMEOUT).unwrap().ask(&fill).unwrap();
             variables.extend([
-                Variable::create(0, format!("GET quorum{key}"), format!("SET quorum{key}")),
-                Variable::create(1, format!("GET register{key}"), format!("SET register{key}")),
-                Variable::create(1, format!("HGET hash{key} field"), format!("HSET hash{key} field")),
+                Variable::create(QUORUM_KEYS, format!("GET quorum{key}"), format!("SET quorum{key}")),
+                Variable::create(REGISTERS, format!("GET register{key}"), format!("SET register{key}")),
+                Variable::create(REGISTERS, format!("HGET hash{key} field"), format!("HSET hash{key} field")),
             ]);
         }
         Self { variables, ..Self::default() }

@@ -20,7 +20,7 @@ use dkvs_tests::tools::skip;
 use dkvs_tests::{PATIENCE, eventually};
 
 use super::SANDBOX;
-use super::cached_load::{Connection, FRONT_ENDS, Load, READ_TIMEOUT, address};
+use super::cached_load::{Connection, FRONT_ENDS, Load, QUORUM_KEYS, READ_TIMEOUT, REGISTERS, address};
 use super::network::{self, Place, Rules};
 use super::servers::PORT;
 
@@ -59,7 +59,7 @@ async fn run(directory: &Path) {
     let writer = load.clone();
     let mut threads = vec![thread::spawn(move || writer.write())];
     for front_end in 0..FRONT_ENDS {
-        for db in [0, 1] {
+        for db in [QUORUM_KEYS, REGISTERS] {
             let reader = load.clone();
             threads.push(thread::spawn(move || reader.read(front_end, db)));
         }
@@ -80,7 +80,7 @@ async fn run(directory: &Path) {
 
 fn start_fleet(directory: &Path) -> Fleet {
     let addresses = (0..SERVERS).map(|server| SocketAddr::new(Place::Server(server).ip(), PORT)).collect();
-    let settings = "insecure = true\nredis_db0 = \"quorum\"\nrepair_interval_ms = 500";
+    let settings = "insecure = true\nrepair_interval_ms = 500";
     let mut fleet = Fleet::at(&binary("dkvs-server"), directory, addresses, settings);
     for server in fleet.all() {
         fleet.wrap(server, vec!["nsenter".into(), format!("--net={}", network::namespace(server))]);
@@ -93,7 +93,7 @@ fn start_fleet(directory: &Path) -> Fleet {
 }
 
 fn hits(front_end: usize) -> Option<u64> {
-    let info = Connection::open(front_end, 0, READ_TIMEOUT).ok()?.ask("INFO stats").ok()?;
+    let info = Connection::open(front_end, QUORUM_KEYS, READ_TIMEOUT).ok()?.ask("INFO stats").ok()?;
     info.lines().find_map(|line| line.strip_prefix("dkvs_read_cache_hits:"))?.parse().ok()
 }
 

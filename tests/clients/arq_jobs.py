@@ -1,4 +1,4 @@
-"""arq on a bundle, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is as
+"""arq, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is as
 with Redis."""
 
 import asyncio
@@ -37,7 +37,7 @@ async def enqueue_and_check(pools):
 
 
 async def main():
-    pools = [ArqRedis.from_url(f"{url}/16") for url in sys.argv[1:]]
+    pools = [ArqRedis.from_url(url) for url in sys.argv[1:]]
     workers = [Worker([double], redis_pool=pool, poll_delay=POLL_S, handle_signals=False) for pool in pools]
     async with asyncio.TaskGroup() as tasks:
         for worker in workers:

@@ -12,7 +12,7 @@ WAIT_S = 60
 may_finish = threading.Event()
 
 
-# Celery's own chords need a script on six keys. The class is the one in docs/reference/redis-behavior.md.
+# Celery's own chords need a bundle. The class is the one in docs/reference/redis-behavior.md.
 class PollingChords(RedisBackend):
     def apply_chord(self, header, body, **options):
         self.fallback_chord_unlock(self.app.GroupResult(*header), body, **options)
@@ -22,7 +22,7 @@ class PollingChords(RedisBackend):
 
 
 def application(address):
-    app = Celery(broker="memory://", backend=f"__main__:PollingChords+redis://{address}/1")
+    app = Celery(broker="memory://", backend=f"__main__:PollingChords+redis://{address}")
     app.conf.redis_socket_timeout = WAIT_S
     # With the defaults, the worker idles for seconds on this broker.
     app.conf.update(broker_transport_options={"polling_interval": 0.02}, worker_prefetch_multiplier=100)
@@ -65,7 +65,7 @@ with start_worker(worker, perform_ping_check=False, loglevel="CRITICAL", shutdow
     assert caller.AsyncResult(result.id).state == "PENDING"
 
     # The caller reads the key once, and the task ends after that. So only a message can bring the result.
-    assert wait.delay().get(WAIT_S, on_interval=may_finish.set) == f"redis://{sys.argv[-1]}/1"
+    assert wait.delay().get(WAIT_S, on_interval=may_finish.set) == f"redis://{sys.argv[-1]}"
 
     failed = divide.delay(1, 0)
     assert isinstance(failed.get(WAIT_S, propagate=False), ZeroDivisionError) and failed.state == "FAILURE"

@@ -1,4 +1,4 @@
-"""Django's cache and its sessions, unchanged, in a bundle. Prints "done" if everything is as with Redis."""
+"""Django's cache and its sessions, unchanged. Prints "done" if everything is as with Redis."""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +11,7 @@ settings.configure(
     CACHES={
         "default": {
             "BACKEND": "django.core.cache.backends.redis.RedisCache",
-            "LOCATION": f"redis://127.0.0.1:{sys.argv[1]}/16",
+            "LOCATION": f"redis://127.0.0.1:{sys.argv[1]}",
         }
     },
 )

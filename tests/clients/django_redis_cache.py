@@ -14,7 +14,7 @@ settings.configure(
     CACHES={
         name: {
             "BACKEND": "django_redis.cache.RedisCache",
-            "LOCATION": f"redis://{address}/16",
+            "LOCATION": f"redis://{address}",
             "OPTIONS": {"SOCKET_TIMEOUT": 60},
         }
         for name, address in [("default", sys.argv[1]), ("other", sys.argv[-1])]

@@ -1,4 +1,4 @@
-"""Dramatiq on a bundle, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is
+"""Dramatiq, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is
 as with Redis."""
 
 import logging
@@ -36,7 +36,7 @@ def result(message):
         return failure.orig_exc_type
 
 
-actors = [declare(f"{url}/16") for url in sys.argv[1:]]
+actors = [declare(url) for url in sys.argv[1:]]
 workers = [dramatiq.Worker(actor.broker, worker_threads=2, worker_timeout=100) for actor in actors]
 for worker in workers:
     worker.start()

@@ -4,7 +4,7 @@ const { setTimeout: sleep } = require('node:timers/promises');
 async function ioredis(servers, credential) {
   const Redis = require('ioredis');
   const client = new Redis({
-    name: 'mymaster', sentinels: servers, db: 16, password: credential, sentinelPassword: credential,
+    name: 'mymaster', sentinels: servers, password: credential, sentinelPassword: credential,
     connectTimeout: 500, socketTimeout: 500, sentinelCommandTimeout: 500,
   });
   client.on('error', (error) => console.warn(error.message));
@@ -16,7 +16,7 @@ async function nodeRedis(servers, credential) {
   const options = { password: credential, pingInterval: 500, socket: { connectTimeout: 2000, socketTimeout: 2000 } };
   const client = createSentinel({
     name: 'mymaster', sentinelRootNodes: servers,
-    sentinelClientOptions: options, nodeClientOptions: { ...options, database: 16 },
+    sentinelClientOptions: options, nodeClientOptions: options,
   });
   client.on('error', (error) => console.warn(error));
   await client.connect();
@@ -25,12 +25,12 @@ async function nodeRedis(servers, credential) {
 
 async function ioredisAtDefaults(sentinels, password) {
   const Redis = require('ioredis');
-  const client = new Redis({ name: 'mymaster', sentinels, db: 16, password, sentinelPassword: password });
+  const client = new Redis({ name: 'mymaster', sentinels, password, sentinelPassword: password });
   return client.on('error', (error) => console.warn(error.message));
 }
 
 async function nodeRedisAtDefaults(sentinelRootNodes, password) {
-  const options = { sentinelClientOptions: { password }, nodeClientOptions: { password, database: 16 } };
+  const options = { sentinelClientOptions: { password }, nodeClientOptions: { password } };
   const client = require('redis').createSentinel({ name: 'mymaster', sentinelRootNodes, ...options });
   await client.on('error', (error) => console.warn(error)).connect();
   return client;

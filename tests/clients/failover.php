@@ -9,7 +9,7 @@ function with_timeouts($servers, $credential) {
     $options = ['password' => $credential, 'timeout' => 0.5, 'read_write_timeout' => 0.5];
     $connect = fn ($server) => (new Predis\Connection\Factory())->create($server + $options);
     $client = new Predis\Client(array_map($connect, $servers),
-        ['replication' => 'sentinel', 'service' => 'mymaster', 'parameters' => ['database' => 16] + $options]);
+        ['replication' => 'sentinel', 'service' => 'mymaster', 'parameters' => $options]);
     return $client;
 }
 
@@ -17,7 +17,7 @@ function with_defaults($servers, $credential) {
     $options = ['password' => $credential];
     $connect = fn ($server) => (new Predis\Connection\Factory())->create($server + $options);
     return new Predis\Client(array_map($connect, $servers),
-        ['replication' => 'sentinel', 'service' => 'mymaster', 'parameters' => ['database' => 16] + $options]);
+        ['replication' => 'sentinel', 'service' => 'mymaster', 'parameters' => $options]);
 }
 
 [, $mode, $key, $credential] = $argv;

@@ -12,18 +12,18 @@ import redis
 def through_sentinel(servers, credential):
     options = {"socket_timeout": 0.5, "socket_connect_timeout": 0.5, "password": credential}
     sentinel = redis.Sentinel(servers, sentinel_kwargs=options, **options)
-    client = sentinel.master_for("mymaster", db=16)
+    client = sentinel.master_for("mymaster")
     return client
 
 
 def with_defaults(servers, credential):
     options = {"password": credential}
-    return redis.Sentinel(servers, sentinel_kwargs=options, **options).master_for("mymaster", db=16)
+    return redis.Sentinel(servers, sentinel_kwargs=options, **options).master_for("mymaster")
 
 
 def through_haproxy(servers, credential):
     # Without a timeout, only the proxy can free this client from a frozen server.
-    return redis.Redis(*servers[0], db=16, password=credential, socket_timeout=None)
+    return redis.Redis(*servers[0], password=credential, socket_timeout=None)
 
 
 mode, key, credential, *addresses = sys.argv[1:]

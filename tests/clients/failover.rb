@@ -4,13 +4,13 @@ require "redis"
 
 def with_timeouts(servers, credential)
   sentinels = servers.map { |server| server.merge(password: credential) }
-  client = Redis.new(url: "redis://mymaster/16", sentinels: sentinels, password: credential, timeout: 0.5)
+  client = Redis.new(url: "redis://mymaster", sentinels: sentinels, password: credential, timeout: 0.5)
   client
 end
 
 def with_defaults(servers, credential)
   sentinels = servers.map { |server| server.merge(password: credential) }
-  Redis.new(url: "redis://mymaster/16", sentinels: sentinels, password: credential)
+  Redis.new(url: "redis://mymaster", sentinels: sentinels, password: credential)
 end
 
 mode, key, credential, *addresses = ARGV

@@ -11,12 +11,12 @@ from flask_limiter import Limiter
 LIMIT = 20
 
 
-def application(address, strategy, database):
+def application(address, strategy):
     app = Flask(__name__)
     limiter = Limiter(
         lambda: request.args["user"],
         app=app,
-        storage_uri=f"redis://{address}/{database}",
+        storage_uri=f"redis://{address}",
         storage_options={"socket_timeout": 60},
         strategy=strategy,
         key_prefix=strategy,
@@ -31,8 +31,8 @@ def application(address, strategy, database):
     return app
 
 
-def check(strategy, database):
-    apps = [application(address, strategy, database) for address in sys.argv[1:]]
+def check(strategy):
+    apps = [application(address, strategy) for address in sys.argv[1:]]
 
     def get(number, user="ada"):
         return apps[number % len(apps)].test_client().get(f"/?user={user}")
@@ -46,8 +46,9 @@ def check(strategy, database):
     assert remaining == [LIMIT - 1, LIMIT - 2, LIMIT - 3], (strategy, remaining)
 
 
-check("fixed-window", database=1)
-check("moving-window", database=1)
+check("fixed-window")
+check("moving-window")
 # Its script has two keys, so it needs a bundle.
-check("sliding-window-counter", database=16)
+if not sys.argv[1].endswith("/101"):
+    check("sliding-window-counter")
 print("done")

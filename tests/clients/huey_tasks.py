@@ -1,4 +1,5 @@
-"""Huey's consumers, on a list and on a sorted set. tests/features/job_queues/tier2.rs describes the steps."""
+"""Huey's consumers, on a list and on a sorted set, in the default database and on registers.
+tests/features/job_queues/tier2.rs describes the steps."""
 
 import signal
 import sys
@@ -14,7 +15,7 @@ signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 urls = [urlsplit(url) for url in sys.argv[1:]]
 options = {"socket_timeout": WAIT_S, "password": urls[0].password, "ssl": True}
 sentinel = Sentinel([(url.hostname, url.port) for url in urls], sentinel_kwargs=options, **options)
-client = sentinel.master_for("mymaster", db=1)
+clients = [sentinel.master_for("mymaster"), sentinel.master_for("mymaster", db=101)]
 runs, retried = Counter(), Semaphore(0)
 
 
@@ -26,7 +27,7 @@ def double(number):
     return 2 * number
 
 
-def start(kind):
+def start(kind, client):
     huey = kind(kind.__name__.lower(), connection_pool=client.connection_pool)
     task = huey.task(retries=1)(double)
     huey.create_consumer(workers=3, periodic=False).start()
@@ -43,7 +44,7 @@ def run_round():
         assert runs == {**dict.fromkeys(range(41), 1), -1: 2}, runs
 
 
-tasks = [start(RedisHuey), start(PriorityRedisHuey)]
+tasks = [start(kind, client) for kind in (RedisHuey, PriorityRedisHuey) for client in clients]
 run_round()
 print("idle", file=sys.stderr, flush=True)
 signal.sigwait([signal.SIGUSR1])

@@ -1,5 +1,5 @@
 <?php
-// Laravel's queue and funnel on a bundle, through all front ends. Arguments: their URLs. Prints "done" if
+// Laravel's queue and funnel, through all front ends. Arguments: their URLs. Prints "done" if
 // everything is as with Redis.
 ini_set('display_errors', 'stderr');
 error_reporting(E_ALL & ~E_DEPRECATED);
@@ -34,7 +34,7 @@ function check($found, $expected) {
 }
 
 function connect($url) {
-    return new RedisManager(new Container(), 'predis', ['default' => ['url' => "$url/16"]]);
+    return new RedisManager(new Container(), 'predis', ['default' => ['url' => $url]]);
 }
 
 function queue($redis, $retry_after = LONG_S) {

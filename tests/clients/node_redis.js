@@ -25,7 +25,7 @@ async function session(RESP) {
   }
   assert.equal(found.size, 1000);
   assert.deepEqual(await client.multi().get('name').strLen('name').exec(), ['Ada', 3]);
-  await assert.rejects(client.incr('counter'), /consistent key/);
+  assert.equal(await client.incr(`counter:${RESP}`), 1);
   assert.equal(await client.del(['name', 'nothing']), 1);
   assert.equal(await client.get('name'), null);
   await client.close();

@@ -2,16 +2,16 @@
 const assert = require('node:assert/strict');
 const { BasicClientSideCache, createClient } = require('redis');
 
-async function connect(database, clientSideCache) {
-  const client = createClient({ url: `redis://127.0.0.1:${process.argv[2]}/${database}`, RESP: 3, clientSideCache });
+async function connect(clientSideCache) {
+  const client = createClient({ url: `redis://127.0.0.1:${process.argv[2]}`, RESP: 3, clientSideCache });
   client.on('error', (error) => { throw error; });
   return client.connect();
 }
 
-async function session(database) {
+async function session() {
   const cache = new BasicClientSideCache();
-  const client = await connect(database, cache);
-  const other = await connect(database);
+  const client = await connect(cache);
+  const other = await connect();
   for (let round = 0; round < 50; round += 1) {
     // These leave as one pipeline.
     await Promise.all([client.get('own'), client.set('own', `${round}`)]);
@@ -21,15 +21,13 @@ async function session(database) {
   await other.hSet('user', 'name', 'Ada');
   while (await client.hGet('user', 'name') !== 'Ada') await other.ping();
 
-  if (database === 16) {
-    const hits = cache.stats().hitCount;
-    for (let round = 0; round < 100; round += 1) {
-      await other.incr('unrelated');
-      assert.equal(await client.hGet('user', 'name'), 'Ada');
-    }
-    assert.equal(cache.stats().hitCount, hits + 100);
+  const hits = cache.stats().hitCount;
+  for (let round = 0; round < 100; round += 1) {
+    await other.incr('unrelated');
+    assert.equal(await client.hGet('user', 'name'), 'Ada');
   }
+  assert.equal(cache.stats().hitCount, hits + 100);
   await Promise.all([client.close(), other.close()]);
 }
 
-session(1).then(() => session(16)).then(() => console.log('done'));
+session().then(() => console.log('done'));

@@ -1,4 +1,4 @@
-// node-resque on a bundle, with a worker and a scheduler at each front end. Arguments: their URLs. Prints "done"
+// node-resque, with a worker and a scheduler at each front end. Arguments: their URLs. Prints "done"
 // if everything is as with Redis.
 const assert = require('node:assert/strict');
 const { setTimeout: sleep } = require('node:timers/promises');
@@ -17,7 +17,7 @@ const jobs = {
 
 async function connect(Kind, url, options) {
   const { hostname: host, port, password } = new URL(url);
-  const connection = { host, port: Number(port), database: 16, options: { password, tls: {} } };
+  const connection = { host, port: Number(port), options: { password, tls: {} } };
   const part = new Kind({ connection, timeout: POLL_MS, ...options }, jobs);
   part.on('error', assert.ifError);
   await part.connect();

@@ -7,7 +7,7 @@ const { RateLimiterRedis, RateLimiterRes } = require('rate-limiter-flexible');
 const POINTS = 50;
 
 async function main() {
-  const clients = process.argv.slice(2).map((address) => new Redis(`redis://${address}/1`));
+  const clients = process.argv.slice(2).map((address) => new Redis(`redis://${address}`));
   const limiters = clients.map((storeClient) => new RateLimiterRedis({ storeClient, points: POINTS, duration: 3600 }));
   const [first, second] = [limiters[0], limiters.at(-1)];
 

@@ -38,11 +38,7 @@ for protocol in (2, 3):
             p.set(f"many:{number}", number)
         assert all(p.execute())
     assert r.mget(f"many:{number}" for number in range(1000)) == [str(number) for number in range(1000)]
-    try:
-        r.incr("counter")
-        raise AssertionError("INCR worked")
-    except redis.ResponseError as error:
-        assert "consistent key" in str(error), error
+    assert r.incr("counter") == 1
     binary = redis.Redis(port=int(sys.argv[1]), protocol=protocol)
     every = bytes(range(256)) * 10_000
     assert binary.set(every[:256], every) and binary.get(every[:256]) == every

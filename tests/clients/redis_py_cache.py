@@ -7,7 +7,7 @@ from redis.cache import CacheConfig
 
 
 def connect(address: str, cache_config: CacheConfig | None = None) -> redis.Redis:
-    return redis.Redis.from_url(f"redis://{address}/16", protocol=3, cache_config=cache_config, socket_timeout=60)
+    return redis.Redis.from_url(f"redis://{address}", protocol=3, cache_config=cache_config, socket_timeout=60)
 
 
 def reads(client: redis.Redis) -> int:

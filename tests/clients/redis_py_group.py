@@ -59,7 +59,5 @@ def check(producer: Any, second: Any, third: Any) -> None:
     assert (group["consumers"], group["pending"], group["lag"]) == (2, 0, 0), group
 
 
-for database in (1, 16):
-    urls = (f"{url}/{database}" for url in sys.argv[1:])
-    check(*(Redis.from_url(url, decode_responses=True, socket_timeout=None) for url in urls))
+check(*(Redis.from_url(url, decode_responses=True, socket_timeout=None) for url in sys.argv[1:]))
 print("done")

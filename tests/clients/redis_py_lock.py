@@ -8,7 +8,7 @@ from contextlib import suppress
 import redis
 from redis.exceptions import LockNotOwnedError
 
-clients = [redis.Redis.from_url(f"redis://{address}/1", socket_timeout=60) for address in sys.argv[1:]]
+clients = [redis.Redis.from_url(f"redis://{address}", socket_timeout=60) for address in sys.argv[1:]]
 first, second = clients[0], clients[-1]
 
 held, rival = first.lock("job", timeout=1000), second.lock("job", timeout=1000)

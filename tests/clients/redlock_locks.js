@@ -7,7 +7,7 @@ const Redlock = require('redlock');
 const LONG_MS = 1_000_000;
 
 async function oneResource() {
-  const clients = process.argv.slice(2).map((address) => new Redis(`redis://${address}/1`));
+  const clients = process.argv.slice(2).map((address) => new Redis(`redis://${address}`));
   // All front ends show the same keys, so each Redlock gets one client.
   const [first, second] = [clients[0], clients.at(-1)].map((client) => new Redlock([client], { retryCount: 0 }));
   const patient = clients.map((client) => new Redlock([client], { retryCount: -1, retryDelay: 20, retryJitter: 10 }));
@@ -34,7 +34,7 @@ async function oneResource() {
 
 // The scripts have a key for each resource, so they need a bundle.
 async function twoResources() {
-  const clients = process.argv.slice(2).map((address) => new Redis(`redis://${address}/16`));
+  const clients = process.argv.slice(2).map((address) => new Redis(`redis://${address}`));
   const hasty = new Redlock([clients.at(-1)], { retryCount: 0 });
   const patient = clients.map((client) => new Redlock([client], { retryCount: -1, retryDelay: 20, retryJitter: 10 }));
   for (const redlock of [hasty, ...patient]) redlock.on('clientError', assert.ifError);
@@ -55,6 +55,7 @@ async function twoResources() {
 
 // All clients raise one balance, each under the lock that `acquire` takes for its index.
 async function deposit(clients, acquire) {
+  await clients[0].del('balance');
   await Promise.all(clients.map(async (client, index) => {
     for (let round = 0; round < 10; round++) {
       const lock = await acquire(index);
@@ -68,4 +69,5 @@ async function deposit(clients, acquire) {
   assert.equal(Number(await clients[0].get('balance')), 10 * clients.length);
 }
 
-oneResource().then(twoResources).then(() => console.log('done'));
+const isOnRegisters = process.argv[2].endsWith('/101');
+oneResource().then(() => isOnRegisters || twoResources()).then(() => console.log('done'));

@@ -1,4 +1,4 @@
-"""RQ on a bundle, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is as with
+"""RQ, with a worker at each front end. Arguments: their URLs. Prints "done" if everything is as with
 Redis."""
 
 import multiprocessing
@@ -13,7 +13,7 @@ WAIT_SECONDS = 60
 
 
 def connect(url: str) -> Queue:
-    return Queue(connection=Redis.from_url(f"{url}/16", socket_timeout=None))
+    return Queue(connection=Redis.from_url(url, socket_timeout=None))
 
 
 def work(url: str) -> None:

@@ -8,7 +8,7 @@ Thread.abort_on_exception = true
 Redis.silence_deprecations = true
 Sidekiq.logger = Sidekiq::Logger.new($stderr, level: :error)
 sentinels = ARGV.map { |url| URI(url) }.map { |url| { host: url.host, port: url.port, password: url.password } }
-Sidekiq.redis = { url: "rediss://mymaster/16", sentinels: sentinels, password: sentinels[0][:password], timeout: 30 }
+Sidekiq.redis = { url: "rediss://mymaster", sentinels: sentinels, password: sentinels[0][:password], timeout: 30 }
 Sidekiq.options[:poll_interval_average] = 0.2
 RAN = Queue.new
 

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dkvs::{Client, ClientConfig, ServerIndex};
 use dkvs_auth::Keys;
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_redis::{Config, Inbox};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,6 +20,7 @@ use crate::{Cluster, PATIENCE, SILENCE_MAX, WALL_MS};
 pub struct RedisFrontEnd {
     address: SocketAddr,
     inbox: Inbox,
+    needs_credential: bool,
     _stop: DropGuard,
 }
 
@@ -52,7 +54,7 @@ impl RedisFrontEnd {
         let inbox = config.inbox.clone();
         client.driver().link_locally(vec![cluster.attach(server, Arc::new(move |ask| inbox.ask(ask)))]).await;
         let front_end = Self::start(cluster, client, config).await;
-        front_end.connect().await.ask("PING").await;
+        front_end.connect_as_user().await.ask("PING").await;
         front_end
     }
 
@@ -63,8 +65,9 @@ impl RedisFrontEnd {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (address, stop) = (listener.local_addr().expect("it is bound"), CancellationToken::new());
         let inbox = config.inbox.clone();
+        let needs_credential = !config.credentials.is_open();
         tokio::spawn(dkvs_redis::serve(listener, client, config, stop.clone()));
-        Self { address, inbox, _stop: stop.drop_guard() }
+        Self { address, inbox, needs_credential, _stop: stop.drop_guard() }
     }
 
     /// The address for clients.
@@ -84,13 +87,16 @@ impl RedisFrontEnd {
     /// # Panics
     /// When there is no such database.
     pub async fn select(&self, db: u8) -> RawClient {
-        let mut client = self.connect().await;
-        assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
-        client
+        RawClient::select(self.address, db).await
     }
 
-    /// Connects a client that sends any bytes.
+    /// Connects a client to the quorum keys. If the front end asks for a credential, the client stays in database 0.
     pub async fn connect(&self) -> RawClient {
+        if self.needs_credential { self.connect_as_user().await } else { self.select(QUORUM_KEYS).await }
+    }
+
+    /// Connects a client that has sent nothing yet, and so is in database 0.
+    pub async fn connect_as_user(&self) -> RawClient {
         RawClient::connect(self.address).await
     }
 }
@@ -102,12 +108,22 @@ const REPLY_TIME_MAX: Duration = PATIENCE.saturating_mul(4);
 pub struct RawClient(BufReader<TcpStream>);
 
 impl RawClient {
-    /// Connects to a server.
+    /// Connects to a server, and sends nothing.
     ///
     /// # Panics
     /// When the server does not listen.
     pub async fn connect(address: SocketAddr) -> Self {
         Self(BufReader::new(TcpStream::connect(address).await.expect("the front end listens")))
+    }
+
+    /// Connects to a database of a server that asks for no credential.
+    ///
+    /// # Panics
+    /// When the server does not listen, or has no such database.
+    pub async fn select(address: SocketAddr, db: u8) -> Self {
+        let mut client = Self::connect(address).await;
+        assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
+        client
     }
 
     /// Sends bytes.

@@ -1,6 +1,7 @@
 //! Bundles in the Redis front end: steps on several keys, from several connections and front ends.
 
 use dkvs::ClientConfig;
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_redis::Config;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
@@ -43,10 +44,10 @@ async fn each_refusal_for_several_keys_names_the_cure() {
     let refused = "WATCH a b|RPOPLPUSH a b|BRPOPLPUSH a b 0|MSETNX a 1 b 2|BITOP NOT a b|SORT a STORE b|\
         RENAME a b|RENAMENX a b|COPY a b|MULTI; SET a 1; SET b 1; EXEC|\
         EVAL \"return redis.call('get','a')\" 0";
-    for db in [0, 1] {
+    for db in [100, 101] {
         for command in refused.split('|') {
             let reply = front_end.select(db).await.last(command).await;
-            assert!(reply.contains("use database 16"), "{command} in {db}: {reply}");
+            assert!(reply.contains(USE_BUNDLE), "{command} in {db}: {reply}");
         }
     }
 }

@@ -8,9 +8,9 @@ use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;
 
 #[tokio::test]
-async fn database_0_can_be_a_bundle_which_tools_show_as_one_register() {
+async fn database_0_is_a_bundle_which_tools_show_under_that_number() {
     let directory = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "redis_db0 = \"bundle\"");
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "");
     let redis = fleet.configure_redis()[0];
     fleet.start(&fleet.all());
     let replies = async |commands: &str, expected: &str| {
@@ -18,16 +18,15 @@ async fn database_0_can_be_a_bundle_which_tools_show_as_one_register() {
             async || RawClient::connect(redis).await.last(commands).await.contains(expected).then_some(());
         eventually(commands, ask).await;
     };
-    replies("MSETNX a 1 b 2; SELECT 16; MGET a b", "[1, 2]").await;
+    replies("MSETNX a 1 b 2; MGET a b", "[1, 2]").await;
     replies("INFO keyspace", "db0:keys=2,").await;
     replies("CONFIG GET databases", "[databases, 32]").await;
     replies("SELECT 32", "out of range").await;
 
     for (command, expected) in [
-        ("status", "Redis database 0: bundle BUNDLE KEYS BYTES FULL OWNERS 16 2 "),
-        ("largest", "0% 16 bundle (all keys)"),
-        ("explain --db 16 a", " bundle, "),
-        ("register get --db 0 a", "has the keys of database 16"),
+        ("status", "BUNDLE KEYS BYTES FULL OWNERS 0 2 "),
+        ("largest", "0% 0 bundle (all keys)"),
+        ("explain --db 0 a", " bundle, "),
     ] {
         let shows = async || {
             let mut client = Command::new(binary("dkvs-client"));

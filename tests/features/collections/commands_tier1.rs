@@ -12,7 +12,7 @@ async fn commands_on_keys_know_collections_and_refusals_tell_the_reason() {
     let mut client = front_end.connect().await;
     let table = [
         ("HSET h f v", "ERR HSET needs a consistent key"),
-        ("SELECT 1", "OK"),
+        ("SELECT 101", "OK"),
         ("HSET h f v", "1"),
         ("RPUSH l a b", "2"),
         ("SCAN 0 COUNT 100000 TYPE hash", "[0, [h]]"),
@@ -51,7 +51,7 @@ async fn a_collection_of_each_kind_is_read_through_another_front_end() {
         ("SETBIT bits 1 1; SETBIT bits 7 1", "0"),
         ("LPOP hash", "WRONGTYPE…"),
     ];
-    near.select(1).await.check(&changes).await;
+    near.select(101).await.check(&changes).await;
     let reads = [
         ("HGETALL hash", "[b, 5]"),
         ("LRANGE list 0 -1", "[b, c]"),
@@ -59,14 +59,14 @@ async fn a_collection_of_each_kind_is_read_through_another_front_end() {
         ("ZRANGE zset 0 -1 WITHSCORES", "[b, 2, a, 2.5]"),
         ("GET bits", "A"),
     ];
-    far.select(1).await.check(&reads).await;
+    far.select(101).await.check(&reads).await;
 }
 
 #[tokio::test]
 async fn a_collection_above_a_megabyte_takes_scripts_transactions_and_scans() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(1).await;
+    let mut client = front_end.select(101).await;
     let fill = "EVAL \"for i = ARGV[1], ARGV[2] do redis.call('ZADD', KEYS[1], i, string.rep('x', 9000) .. i) end\" 1";
     let pop_some = "EVAL \"local n = 0 for i = 1, 20 do n = n + redis.call('ZREM', KEYS[1], \
                     redis.call('ZRANDMEMBER', KEYS[1])) end return n\" 1 z";

@@ -173,7 +173,7 @@ fn words(placeholder: char, is_old: bool) -> &'static str {
 
 #[tokio::test]
 async fn random_commands_on_collections_get_the_replies_of_redis() {
-    compare_with_redis(Plan::of(3), 1, &GAMES, ROUNDS).await;
+    compare_with_redis(Plan::of(3), 101, &GAMES, ROUNDS).await;
 }
 
 #[tokio::test]
@@ -188,12 +188,12 @@ async fn they_also_do_while_collections_go_from_flat_to_paged_and_back() {
         config.page_limits.flat_len_max = 20;
         config.page_limits.entries_max = 2;
     };
-    compare_with_redis(plan, 1, &GAMES, ROUNDS).await;
+    compare_with_redis(plan, 101, &GAMES, ROUNDS).await;
 }
 
 #[tokio::test]
 async fn random_commands_on_streams_get_the_replies_of_redis() {
-    for db in [1, 16] {
+    for db in [101, 16] {
         compare_with_redis(Plan::of(3), db, &[STREAM_GAME], STREAM_ROUNDS).await;
     }
 }
@@ -206,15 +206,14 @@ async fn compare_with_redis(plan: Plan, db: u8, games: &[Game], rounds: u64) {
         return skip("there is no redis-server 7 (Debian package redis-server)");
     }
     let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
-    let _redis = Process::redis(directory.path(), port, &["--databases", "32"]);
+    let _redis = Process::redis(directory.path(), port, &[]);
     let cluster = Cluster::start(plan).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
 
     for protocol in [2, 3] {
         let mut clients =
-            [RawClient::connect(SocketAddr::from(([127, 0, 0, 1], port))).await, front_end.connect().await];
+            [RawClient::connect(SocketAddr::from(([127, 0, 0, 1], port))).await, front_end.select(db).await];
         for client in &mut clients {
-            assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
             reply(client, &format!("HELLO {protocol}")).await;
         }
         let [theirs, ours] = &mut clients;

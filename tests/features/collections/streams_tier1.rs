@@ -23,7 +23,7 @@ async fn block(front_end: &RedisFrontEnd, db: u8, commands: &[&str]) -> Vec<RawC
 async fn an_entry_wakes_all_readers_but_only_one_consumer_of_a_group() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_ends = [RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await];
-    for db in [1, 16] {
+    for db in [101, 16] {
         let mut producer = front_ends[1].select(db).await;
         producer.check(&[("XADD s 1 f old; XGROUP CREATE s g $", "OK")]).await;
         let commands = [
@@ -58,10 +58,10 @@ async fn a_read_of_several_streams_delivers_nothing_if_one_lacks_the_group() {
         ("MULTI; XREAD BLOCK 0 STREAMS a b $ $; EXEC", "[nil]"),
         ("EVAL \"return redis.call('xread','streams','a',0)\" 1 a", "[[a, [[1-0, [f, v]]]]]"),
     ];
-    for db in [1, 16] {
+    for db in [101, 16] {
         front_end.select(db).await.check(&table).await;
     }
-    front_end.select(0).await.check(&[("XGROUP CREATE a g 0", "ERR XGROUP needs a consistent key…")]).await;
+    front_end.select(100).await.check(&[("XGROUP CREATE a g 0", "ERR XGROUP needs a consistent key…")]).await;
 }
 
 #[tokio::test]
@@ -122,7 +122,7 @@ async fn a_long_list_of_entries_stays_nested() {
         ("XREAD STREAMS s 0", &format!("[[s, [{entries}]]]")),
         ("EVAL \"return redis.call('xrange','s','-','+')[300]\" 1 s", "[300-0, [f, v]]"),
     ];
-    front_end.select(1).await.check(&table).await;
+    front_end.select(101).await.check(&table).await;
 }
 
 #[tokio::test]
@@ -134,5 +134,5 @@ async fn tools_get_the_answers_of_redis_about_streams() {
         ("COMMAND GETKEYS OBJECT ENCODING s", "[s]"),
         ("XREAD BLOCK 9223372036854775807 STREAMS s 0", "ERR timeout is out of range"),
     ];
-    RedisFrontEnd::open(&cluster).await.select(1).await.check(&table).await;
+    RedisFrontEnd::open(&cluster).await.select(101).await.check(&table).await;
 }

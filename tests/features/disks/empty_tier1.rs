@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use dkvs::{Client, ClientConfig};
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::RawClient;
@@ -28,7 +29,7 @@ async fn a_server_that_had_joined_serves_the_keys_of_its_cluster_after_it_lost_i
     drop(joined);
 
     let _emptied = start(&after);
-    let mut redis = RawClient::connect(redis).await;
+    let mut redis = RawClient::select(redis, QUORUM_KEYS).await;
     assert_eq!(redis.ask("GET old").await, "v");
     assert_eq!(redis.ask("SET new v").await, "OK");
     assert_eq!(client.get("new").await.unwrap().value().unwrap().unwrap(), "v");

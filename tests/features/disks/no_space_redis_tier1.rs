@@ -29,7 +29,7 @@ async fn fill(cluster: &Cluster, free_bytes: u64) {
 async fn keys_are_deleted_at_the_same_levels_in_a_bundle_as_outside() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut clients = [front_end.select(1).await, front_end.select(16).await];
+    let mut clients = [front_end.select(101).await, front_end.select(16).await];
     let lists = format!("RPUSH list{0}; RPUSH trimmed{0}", format!(" {:0500}", 0).repeat(100));
     for client in &mut clients {
         client.check(&[("MSET a 1 b 2 c 3; SETRANGE long 99999 x", "100000"), (&lists, "100")]).await;
@@ -73,7 +73,7 @@ async fn expired_keys_of_a_bundle_are_read_without_any_free_space_once_no_clock_
 async fn a_consumer_group_works_a_stream_off_while_producers_are_refused() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut clients = [front_end.select(1).await, front_end.select(16).await];
+    let mut clients = [front_end.select(101).await, front_end.select(16).await];
     // One stream is a single value, and the other has pages.
     let streams = [("short", 10), ("long", 5_000)];
     for client in &mut clients {
@@ -164,7 +164,7 @@ async fn a_step_for_which_only_one_owner_had_space_is_completed_like_a_repair() 
 async fn producers_are_refused_and_workers_go_on_whichever_owner_still_has_space() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut clients = [front_end.select(1).await, front_end.select(16).await];
+    let mut clients = [front_end.select(101).await, front_end.select(16).await];
     for client in &mut clients {
         client.check(&[("RPUSH jobs a a a a a a z", "7")]).await;
     }
@@ -187,11 +187,11 @@ async fn producers_are_refused_and_workers_go_on_whichever_owner_still_has_space
 async fn concurrent_producers_are_refused_by_most_owners_without_a_duel_of_rounds() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    front_end.select(1).await.check(&[("SET ready yes", "OK")]).await;
+    front_end.select(101).await.check(&[("SET ready yes", "OK")]).await;
     cluster.servers()[1..].iter().for_each(|&server| cluster.set_free_bytes(server, NO_PUTS));
     sleep(SPACE_KNOWN_FOR).await;
     let produce = async |producer: usize| {
-        let mut client = front_end.select(1).await;
+        let mut client = front_end.select(101).await;
         for job in 0..10 {
             client.check(&[(&format!("RPUSH jobs:{producer}:{job} new"), REFUSED)]).await;
         }
@@ -231,7 +231,7 @@ async fn a_producer_does_not_take_the_space_that_a_worker_frees_in_the_same_comm
 async fn refused_producers_do_not_outbid_the_proposer_of_the_workers() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut clients = [front_end.select(1).await, front_end.select(16).await];
+    let mut clients = [front_end.select(101).await, front_end.select(16).await];
     for client in &mut clients {
         client.check(&[(&format!("RPUSH jobs{}", " job".repeat(20)), "20")]).await;
     }

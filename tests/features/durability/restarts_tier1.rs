@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use dkvs::ClientConfig;
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;
@@ -41,12 +42,12 @@ async fn add_redis(load: &mut Load<'_>, name: &str, server: SocketAddr) {
     let table = [
         ("plain", "SET {key} {visit}; GET {key}"),
         ("merges", "INCR {key}"),
-        ("register", "SELECT 1; INCR {key}"),
-        ("pages", &format!("SELECT 1; RPUSH {{key}} {long}")),
-        ("script", r#"SELECT 1; EVAL "return redis.call('INCR', KEYS[1])" 1 {key}"#),
+        ("register", "SELECT 101; INCR {key}"),
+        ("pages", &format!("SELECT 101; RPUSH {{key}} {long}")),
+        ("script", r#"SELECT 101; EVAL "return redis.call('INCR', KEYS[1])" 1 {key}"#),
     ];
     for (kind, commands) in table {
-        let mut redis = RawClient::connect(server).await;
+        let mut redis = RawClient::select(server, QUORUM_KEYS).await;
         let commands = commands.to_owned();
         load.add(format!("{kind}:{name}"), async move |Step { key, visit }| {
             let commands = commands.replace("{key}", &key).replace("{visit}", &visit.to_string());

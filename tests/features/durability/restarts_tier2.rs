@@ -80,10 +80,8 @@ async fn a_consumer_that_goes_on_asking_gets_all_jobs_that_were_popped_before_th
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "");
     let redis = fleet.configure_redis()[0];
     fleet.start(&[0]);
-    let (mut producer, mut consumer) = (RawClient::connect(redis).await, RawClient::connect(redis).await);
-    for client in [&mut producer, &mut consumer] {
-        client.ask("SELECT 1").await;
-    }
+    let mut producer = RawClient::select(redis, 101).await;
+    let mut consumer = RawClient::select(redis, 101).await;
     let job = "x".repeat(50_000);
     for _ in 0..JOBS {
         producer.ask(&format!("RPUSH jobs {job}")).await;

@@ -42,7 +42,7 @@ fn queues_remove_and_move_a_backlog_as_in_redis() {
 async fn a_reader_gets_fewer_entries_if_its_count_does_not_fit_a_reply() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    for db in [1, 16] {
+    for db in [101, 16] {
         let mut client = front_end.select(db).await;
         for id in 1..=286 {
             let len = if id <= 16 { 1 } else { 1_000_000 };

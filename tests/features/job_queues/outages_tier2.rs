@@ -32,17 +32,18 @@ struct Library {
     db: u8,
 }
 
+/// Huey uses registers, where an outage fails commands instead of closing connections.
 const LIBRARIES: [Library; 10] = [
-    Library { name: "Huey", program: "outages.py", modules: &["huey"], db: 1 },
-    Library { name: "Sidekiq", program: "outages.rb", modules: &["sidekiq"], db: 24 },
-    Library { name: "Celery", program: "outages.py", modules: &["celery"], db: 16 },
-    Library { name: "RQ", program: "outages.py", modules: &["rq"], db: 17 },
-    Library { name: "Dramatiq", program: "outages.py", modules: &["dramatiq"], db: 18 },
-    Library { name: "arq", program: "outages.py", modules: &["arq"], db: 19 },
-    Library { name: "BullMQ", program: "outages.js", modules: &["bullmq", "ioredis"], db: 20 },
-    Library { name: "Bull", program: "outages.js", modules: &["bull"], db: 21 },
-    Library { name: "node-resque", program: "outages.js", modules: &["node-resque"], db: 22 },
-    Library { name: "Laravel", program: "outages.php", modules: LARAVEL, db: 23 },
+    Library { name: "Huey", program: "outages.py", modules: &["huey"], db: 101 },
+    Library { name: "Sidekiq", program: "outages.rb", modules: &["sidekiq"], db: 0 },
+    Library { name: "Celery", program: "outages.py", modules: &["celery"], db: 1 },
+    Library { name: "RQ", program: "outages.py", modules: &["rq"], db: 2 },
+    Library { name: "Dramatiq", program: "outages.py", modules: &["dramatiq"], db: 3 },
+    Library { name: "arq", program: "outages.py", modules: &["arq"], db: 4 },
+    Library { name: "BullMQ", program: "outages.js", modules: &["bullmq", "ioredis"], db: 5 },
+    Library { name: "Bull", program: "outages.js", modules: &["bull"], db: 6 },
+    Library { name: "node-resque", program: "outages.js", modules: &["node-resque"], db: 7 },
+    Library { name: "Laravel", program: "outages.php", modules: LARAVEL, db: 8 },
 ];
 
 /// What happens to the workers' server.
@@ -219,7 +220,7 @@ fn expect_new_jobs(workers: &mut [Worker], step: Step) {
 
 #[tokio::test]
 async fn idle_and_busy_workers_go_on_after_a_cut_a_freeze_and_a_restart() {
-    let mut servers = SecuredServers::start("").await;
+    let mut servers = SecuredServers::start().await;
     let (_producers, workers): (Vec<_>, Vec<_>) =
         LIBRARIES.iter().filter_map(|library| start(&servers, library)).unzip();
     let mut workers: Vec<_> = workers.into_iter().flatten().collect();

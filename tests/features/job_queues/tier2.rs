@@ -1,7 +1,8 @@
 //! Job queues run unchanged on three real servers that are set up as in production: with a cluster key, TLS, and the
 //! credential that `dkvs-server plan` makes for applications.
 //!
-//! `clients/` has the programs. They take the URLs of the front ends, which lack a database.
+//! `clients/` has the programs. They take the URLs of the front ends, which lack a database unless several
+//! programs share the servers.
 
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
@@ -15,13 +16,11 @@ use dkvs_tests::tls::{CertificateDer, ask_encrypted, write_certificate};
 use dkvs_tests::{PATIENCE, eventually};
 use tempfile::TempDir;
 
-use crate::redis_clients::applications_tier2::client_program;
+use crate::redis_clients::applications_tier2::{client_program, expect_done};
 
 /// The modules of Laravel's queue.
 pub(crate) const LARAVEL: &[&str] =
     &["Illuminate/Queue/autoload.php", "Illuminate/Redis/autoload.php", "Predis/autoload.php"];
-
-const BUNDLE_IN_DB0: &str = "redis_db0 = \"bundle\"";
 
 /// Three servers with a cluster key and a certificate, whose registers are ready.
 pub(crate) struct SecuredServers {
@@ -32,14 +31,12 @@ pub(crate) struct SecuredServers {
 }
 
 impl SecuredServers {
-    pub(crate) async fn start(settings: &str) -> Self {
+    pub(crate) async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         write_key(directory.path(), &secrets());
         let certificate = write_certificate(directory.path());
-        let settings = format!(
-            "cluster_key = \"cluster.key\"\ntls_cert = \"tls.crt\"\ntls_key = \"tls.key\"\n{settings}"
-        );
-        let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, &settings);
+        let settings = "cluster_key = \"cluster.key\"\ntls_cert = \"tls.crt\"\ntls_key = \"tls.key\"";
+        let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, settings);
         let front_ends = fleet.configure_redis();
         fleet.start(&fleet.all());
         let keys = Keys::client(secrets().credential(Role::Admin, "test"));
@@ -62,16 +59,20 @@ impl SecuredServers {
         command.env("SSL_CERT_FILE", &certificate).env("NODE_EXTRA_CA_CERTS", &certificate);
     }
 
-    /// Starts a program with the URLs of all servers.
-    fn spawn(&self, mut command: Command) -> Process {
+    /// Starts a program with the URLs of all servers, which end with `path`.
+    fn spawn(&self, mut command: Command, path: &str) -> Process {
         self.be_trusted_by(&mut command);
-        command.args(self.fleet.all().into_iter().map(|server| self.url(server)));
+        command.args(self.fleet.all().into_iter().map(|server| self.url(server) + path));
         Process::spawn(&mut command, Stdio::piped())
     }
 
     /// Sends a command as an admin, and returns all replies on that connection.
     pub(crate) fn ask(&self, server: usize, command: &str) -> String {
-        let request = format!("AUTH {}\r\n{command}\r\nQUIT\r\n", credential(Role::Admin));
+        self.ask_as(Role::Admin, server, command)
+    }
+
+    fn ask_as(&self, role: Role, server: usize, command: &str) -> String {
+        let request = format!("AUTH {}\r\n{command}\r\nQUIT\r\n", credential(role));
         ask_encrypted(self.front_ends[server], &self.certificate, &request).unwrap()
     }
 
@@ -84,44 +85,40 @@ impl SecuredServers {
 
 /// Runs a program that needs these modules against a new cluster.
 async fn passes(program: &str, modules: &[&str]) {
-    passes_with("", program, modules).await;
-}
-
-async fn passes_with(settings: &str, program: &str, modules: &[&str]) {
     let Some(command) = client_program(program, modules) else { return };
-    let servers = SecuredServers::start(settings).await;
-    let ended = servers.spawn(command).wait();
-    assert_eq!((ended.status, &*ended.stdout), (Some(0), "done\n"), "{program} says:\n{}", ended.stderr);
+    let servers = SecuredServers::start().await;
+    let ended = servers.spawn(command, "").wait();
+    expect_done(program, &ended);
 }
 
 /// The program uses Sentinel. It runs a round of jobs, logs `idle`, waits for SIGUSR1, and runs another round. In
 /// between, the server of its blocked workers is killed.
 async fn outlasts_its_server(program: &str, module: &str) {
     let Some(command) = client_program(program, &[module]) else { return };
-    let mut servers = SecuredServers::start("").await;
-    let queue = servers.spawn(command);
+    let mut servers = SecuredServers::start().await;
+    let queue = servers.spawn(command, "");
     queue.wait_for_log("idle");
     let with_workers =
         async || servers.fleet.all().into_iter().find(|&server| servers.has_blocked_clients(server));
     let victim = eventually("a blocked worker", with_workers).await;
     servers.fleet.kill(&[victim]);
     let ended = queue.end_with("USR1");
-    assert_eq!((ended.status, &*ended.stdout), (Some(0), "done\n"), "{program} says:\n{}", ended.stderr);
+    expect_done(program, &ended);
 }
 
 #[tokio::test]
 async fn celery_runs_its_broker_and_chords_with_default_settings() {
-    passes_with(BUNDLE_IN_DB0, "celery_broker.py", &["celery", "redis"]).await;
+    passes("celery_broker.py", &["celery", "redis"]).await;
 }
 
 #[tokio::test]
 async fn bull_orders_delays_and_retries_jobs_with_default_settings() {
-    passes_with(BUNDLE_IN_DB0, "bull_jobs.js", &["bull"]).await;
+    passes("bull_jobs.js", &["bull"]).await;
 }
 
 #[tokio::test]
 async fn bullmq_runs_flows_delays_and_retries_and_reports_their_events() {
-    passes_with(BUNDLE_IN_DB0, "bullmq_jobs.js", &["bullmq", "ioredis"]).await;
+    passes("bullmq_jobs.js", &["bullmq", "ioredis"]).await;
 }
 
 #[tokio::test]
@@ -162,4 +159,34 @@ async fn sidekiq_runs_schedules_and_retries_jobs() {
 #[tokio::test]
 async fn huey_runs_schedules_and_retries_tasks() {
     outlasts_its_server("huey_tasks.py", "huey").await;
+}
+
+#[tokio::test]
+async fn four_applications_run_side_by_side_in_the_databases_0_to_3_and_one_clears_only_its_own() {
+    let applications: [(&str, &[&str]); 4] = [
+        ("celery_broker.py", &["celery", "redis"]),
+        ("rq_jobs.py", &["rq"]),
+        ("bullmq_jobs.js", &["bullmq", "ioredis"]),
+        ("dramatiq_actors.py", &["dramatiq", "redis"]),
+    ];
+    let commands: Option<Vec<_>> =
+        applications.iter().map(|(program, modules)| client_program(program, modules)).collect();
+    let Some(commands) = commands else { return };
+    let servers = SecuredServers::start().await;
+    let start = |(db, command)| servers.spawn(command, &format!("/{db}"));
+    let runs: Vec<_> = commands.into_iter().enumerate().map(start).collect();
+    for (run, (program, _)) in runs.into_iter().zip(applications) {
+        expect_done(program, &run.wait());
+    }
+
+    let have_keys = || {
+        [0, 1, 2, 3].map(|db| {
+            let replies = servers.ask(1, &format!("SELECT {db}\r\nDBSIZE"));
+            let size = replies.lines().find_map(|line| line.strip_prefix(':'));
+            size.unwrap_or_else(|| panic!("database {db}: {replies}")) != "0"
+        })
+    };
+    assert_eq!(have_keys(), [true; 4]);
+    assert_eq!(servers.ask_as(Role::Write, 0, "SELECT 1\r\nFLUSHDB"), "+OK\r\n".repeat(4));
+    assert_eq!(have_keys(), [true, false, true, true]);
 }

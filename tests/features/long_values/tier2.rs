@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use dkvs::register::STRING_LEN_MAX;
 use dkvs::{ClientConfig, Operation, ServerName};
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
@@ -72,7 +73,7 @@ async fn redis_commands_over_many_long_values_are_paced_by_their_bytes() {
     let (address, stop) = (listener.local_addr().unwrap(), tokio_util::sync::CancellationToken::new());
     tokio::spawn(dkvs_redis::serve(listener, client.clone(), dkvs_redis::Config::default(), stop.clone()));
     let _stop = stop.drop_guard();
-    let mut redis = RawClient::connect(address).await;
+    let mut redis = RawClient::select(address, QUORUM_KEYS).await;
 
     // One server gets all requests.
     let keys = (0..).map(|number| format!("k{number}")).filter(|key| first_owner(&fleet, key) == 0);
@@ -107,7 +108,7 @@ async fn a_front_end_takes_values_from_its_own_server_and_digests_from_another()
     let address = SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
     fleet.configure(0, &format!("redis = \"{address}\""));
     fleet.start(&fleet.all());
-    let (client, mut redis) = (fleet.client(config()).await, RawClient::connect(address).await);
+    let (client, mut redis) = (fleet.client(config()).await, RawClient::select(address, QUORUM_KEYS).await);
     let value = |key| format!("{key:05}").repeat(10_000);
     let counts = async |server| {
         let name: ServerName = fleet.address(server).to_string().parse().unwrap();
@@ -121,7 +122,7 @@ async fn a_front_end_takes_values_from_its_own_server_and_digests_from_another()
     // On a busy machine, the front end may fail over from its server in some round.
     eventually("a round in which the others only replicate and send digests", || async {
         let before = all_counts().await;
-        let mut redis = RawClient::connect(address).await;
+        let mut redis = RawClient::select(address, QUORUM_KEYS).await;
         for key in 0..KEYS {
             redis.send(format!("SET {key} {}\r\n", value(key))).await;
             assert_eq!(redis.reply().await, "OK");
@@ -185,7 +186,7 @@ async fn the_longest_elements_take_every_way() {
         ("XAUTOCLAIM x g d 0 0", "[0-0, [[1-1, [f, @]]], []]"),
         ("XRANGE x 1-2 +", "[[1-2, [f, @]]]"),
     ];
-    check_long(&mut front_end.select(1).await, &long, &everywhere).await;
+    check_long(&mut front_end.select(101).await, &long, &everywhere).await;
     let bundle = &mut front_end.select(16).await;
     check_long(bundle, &long, &everywhere).await;
     let across = [
@@ -207,7 +208,7 @@ async fn the_longest_strings_take_every_way() {
         ("EVAL redis.call('SET',KEYS[1],ARGV[1])return#redis.call('GET',KEYS[1]) 1 a @", "67108864"),
         ("DEL a; SETBIT a 536870911 1; BITPOS a 1 -9000000", "536870911"),
     ];
-    for db in [1, 16] {
+    for db in [101, 16] {
         check_long(&mut front_end.select(db).await, &long, &table).await;
     }
     check_long(&mut front_end.select(16).await, &long, &[("SET a @; COPY a b; RENAME b c; GET c", "@")])

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::free_ports;
 use dkvs_tests::http::http;
@@ -18,7 +19,7 @@ async fn the_front_ends_follow_a_change_of_servers() {
     let [redis, front_end] = [0, 1].map(|place| SocketAddr::from(([127, 0, 0, 1], ports[place])));
     old.configure(0, &format!("redis = \"{redis}\"\nhttp = \"{front_end}\""));
     old.start(&old.all());
-    let mut redis = RawClient::connect(redis).await;
+    let mut redis = RawClient::select(redis, QUORUM_KEYS).await;
     assert_eq!(redis.ask("MSET a 1 b 2").await, "OK");
     assert_eq!(http(front_end, "GET /v2/keys/a", &[], b"").text(), "1");
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, Once};
 
 use bytes::Bytes;
 use dkvs::{Client, ClientConfig};
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_core::ring::position::Partition;
 use dkvs_net::{Port, Socket};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
@@ -116,7 +117,7 @@ async fn redis_reads_of_long_values_ask_another_owner() {
         let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
         tokio::spawn(dkvs_redis::serve(listener, client, dkvs_redis::Config::default(), stop.clone()));
         let _stop = stop.drop_guard();
-        let mut redis = RawClient::connect(address).await;
+        let mut redis = RawClient::select(address, QUORUM_KEYS).await;
         redis.send("GET a\r\nMGET a b c\r\n").await;
         for values in [1, 3] {
             let reply = redis.reply_bytes().await;

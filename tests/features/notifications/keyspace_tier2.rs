@@ -91,7 +91,7 @@ async fn the_flags_hold_for_all_servers_and_outlast_a_flush_and_restarts() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     let table = [
-        ("SELECT 1; CONFIG SET notify-keyspace-events Ex", "ERR CONFIG SET failed…"),
+        ("SELECT 101; CONFIG SET notify-keyspace-events Ex", "ERR CONFIG SET failed…"),
         ("SELECT 16; CONFIG SET notify-keyspace-events Em", "ERR CONFIG SET failed…"),
         ("CONFIG SET notify-keyspace-events Egx; SET a 1; FLUSHDB; SET b 1; DEL b; DBSIZE", "0"),
         ("KEYS *", "[]"),
@@ -158,9 +158,9 @@ async fn hyperloglogs_count_as_in_redis_and_each_reads_the_values_of_the_other()
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     let mut random = StdRng::seed_from_u64(1);
-    for db in [1, 16] {
-        let mut clients = [RawClient::connect(redis).await, front_end.connect().await];
-        let mut commands = vec![format!("SELECT {db}"), "PFADD empty".into(), "PFCOUNT empty absent".into()];
+    for db in [101, 16] {
+        let mut clients = [RawClient::select(redis, db % 100).await, front_end.select(db).await];
+        let mut commands = vec!["PFADD empty".to_owned(), "PFCOUNT empty absent".into()];
         for round in 0..60 {
             let element =
                 |_| "x".repeat(random.random_range(0..12)) + &random.random_range(0..50_000).to_string();

@@ -29,7 +29,7 @@ async fn each_subscriber_gets_each_message_once_and_in_order_over_a_bad_network(
     let front_ends = front_ends(&cluster, PATIENCE).await;
     let listeners = join_all(front_ends.iter().map(|front_end| listener(front_end, "SUBSCRIBE news"))).await;
     let publish = async |(publisher, front_end): (usize, &RedisFrontEnd)| {
-        let mut client = front_end.select(u8::try_from(publisher).unwrap()).await;
+        let mut client = front_end.select(100 + u8::try_from(publisher).unwrap()).await;
         // Long messages take another way than short ones, and must not fall behind.
         let message =
             |number| format!("PUBLISH news {publisher}:{number}:{}\r\n", "x".repeat(number % 3 * 900));
@@ -65,7 +65,7 @@ async fn counts_are_sums_and_messages_leave_after_the_write() {
     let mut far = listener(&front_ends[1], "PSUBSCRIBE j*").await;
     let _others =
         [listener(&front_ends[2], "SUBSCRIBE job").await, listener(&front_ends[2], "PSUBSCRIBE j*").await];
-    let mut client = front_ends[0].select(1).await;
+    let mut client = front_ends[0].select(101).await;
     let table = [
         ("PUBSUB NUMSUB job none", "[job, 2, none, 0]"),
         ("PUBSUB CHANNELS", "[job]"),
@@ -75,7 +75,7 @@ async fn counts_are_sums_and_messages_leave_after_the_write() {
         ("WATCH job; SET job 0; MULTI; PUBLISH job lost; EXEC", "nil"),
     ];
     client.check(&table).await;
-    let mut reader = front_ends[1].select(1).await;
+    let mut reader = front_ends[1].select(101).await;
     client.send("MULTI\r\nPUBLISH job 1\r\nSET job 1\r\nEXEC\r\n").await;
     assert_eq!(far.reply().await, "[pmessage, j*, job, 1]");
     assert_eq!(reader.ask("GET job").await, "1");
@@ -84,7 +84,7 @@ async fn counts_are_sums_and_messages_leave_after_the_write() {
     assert_eq!(reader.ask("GET job").await, "2");
     assert_eq!([near.reply().await, near.reply().await], ["[message, job, 1]", "[message, job, 2]"]);
 
-    let mut client = front_ends[0].select(1).await;
+    let mut client = front_ends[0].select(101).await;
     let script = |key| {
         format!("EVAL \"redis.call('set', KEYS[1], 1) redis.call('publish', 'job', KEYS[1])\" 1 {key}\r\n")
     };
@@ -109,13 +109,13 @@ async fn a_slow_subscriber_is_closed_and_an_idle_one_is_not() {
     let impatient = RedisFrontEnd::open_with(&cluster, dkvs::ClientConfig::default(), config).await;
     let mut idle = loop {
         // Until it has subscribed, it may be closed like any other.
-        let mut client = impatient.connect().await;
+        let mut client = impatient.connect_as_user().await;
         client.send("SUBSCRIBE quiet\r\n").await;
         if !client.reply_bytes().await.is_empty() {
             break client;
         }
     };
-    assert_eq!(impatient.connect().await.line().await, None);
+    assert_eq!(impatient.connect_as_user().await.line().await, None);
     assert_eq!(idle.ask("PING").await, "[pong, ]");
 
     let front_end = RedisFrontEnd::open(&cluster).await;
@@ -195,7 +195,7 @@ async fn an_unfit_server_sends_its_clients_away_until_no_other_is_better() {
         patient
     });
     let ask = async |server: usize, command: &str| {
-        let mut client = front_ends[server].connect().await;
+        let mut client = front_ends[server].connect_as_user().await;
         client.send(format!("{command}\r\n")).await;
         String::from_utf8(client.reply_bytes().await).unwrap()
     };
@@ -212,7 +212,11 @@ async fn an_unfit_server_sends_its_clients_away_until_no_other_is_better() {
     {
         assert_eq!(ask(0, question).await, "", "{question}");
     }
-    assert_eq!(ask(0, "SET color green").await, "+OK\r\n", "a client that comes back is served");
+    assert_eq!(
+        front_ends[0].connect().await.ask("SET color green").await,
+        "OK",
+        "a client that comes back is served"
+    );
     assert!(switches.reply().await.ends_with(&format!("{}]", front_ends[1].address().port())));
 
     *servers[1].0.lock().unwrap() = HealthState::StoreFailed;

@@ -6,8 +6,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::{Db0, RefusalReason, VALUE_LEN_MAX};
+use dkvs::register::{RefusalReason, VALUE_LEN_MAX};
 use dkvs::{Client, ClientConfig};
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_redis::Config;
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
@@ -45,7 +46,7 @@ async fn many_connections_through_several_front_ends_count_exactly() {
     let count = |connection: usize| {
         let front_end = &front_ends[connection % 3];
         async move {
-            let (mut client, mut sums) = (front_end.select(1).await, Vec::new());
+            let (mut client, mut sums) = (front_end.select(101).await, Vec::new());
             let is_leader = client.ask(&format!("SET leader {connection} NX")).await == "OK";
             for _ in 0..INCREMENTS {
                 sums.push(increment(&mut client, connection).await);
@@ -64,7 +65,7 @@ async fn many_connections_through_several_front_ends_count_exactly() {
 async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(1).await;
+    let mut client = front_end.select(101).await;
     let appends =
         (0..10).map(|digit| format!("APPEND p {digit}; INCR q{digit}; ")).collect::<String>() + "GET p";
     let table = [
@@ -80,7 +81,7 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
             "EXECABORT Transaction discarded because of: after WATCH…",
         ),
         ("WATCH a; MULTI; SET b 1; EXEC", "EXECABORT…"),
-        ("WATCH a; MULTI; SELECT 2; SET a 1; EXEC", "EXECABORT…"),
+        ("WATCH a; MULTI; SELECT 102; SET a 1; EXEC", "EXECABORT…"),
         ("EXISTS a b", "0"),
         ("SET lock me; DELIFEQ lock you", "0"),
         ("DELIFEQ lock me", "1"),
@@ -105,24 +106,33 @@ async fn each_database_has_its_own_keys() {
     let front_end = RedisFrontEnd::open(&cluster).await;
     let (library, mut client) = (cluster.client().await, front_end.connect().await);
     let table = [
-        ("SET a quorum; SELECT 15; MSET a 15 b 15; SELECT 1; SET a 1 EX 100; GET a", "1"),
+        ("SET a quorum; SELECT 115; MSET a 15 b 15; SELECT 101; SET a 1 EX 100; GET a", "1"),
         ("DKVS.PUT b \"\" quorum; KEYS *", "[a]"),
-        ("SELECT 0; MGET a b", "[quorum, quorum]"),
-        ("SELECT 15; DBSIZE", "2"),
+        ("SELECT 100; MGET a b", "[quorum, quorum]"),
+        ("SELECT 115; DBSIZE", "2"),
     ];
     client.check(&table).await;
-    assert!(client.ask("CLIENT INFO").await.contains(" db=15 "));
+    assert!(client.ask("CLIENT INFO").await.contains(" db=115 "));
     assert_eq!(library.register(15, "b").get().await.unwrap().unwrap().value, "15");
-    eventually("INFO to count the keys", || async {
-        let info = front_end.connect().await.ask("INFO keyspace").await;
-        ["\ndb0:keys=2,", "\ndb1:keys=1,", "\ndb15:keys=2,"].iter().all(|db| info.contains(db)).then_some(())
-    })
-    .await;
-    let table = [("FLUSHDB; DBSIZE", "0"), ("SELECT 1; SET b 1; PEXPIRE b 1000; SCAN 0 MATCH b", "[0, [b]]")];
+    for (db, keys) in [(100, 2), (101, 1), (115, 2)] {
+        eventually("INFO to count the keys of the selected database", || async {
+            let info = front_end.select(db).await.ask("INFO keyspace").await;
+            assert!(info.matches(":keys=").count() <= 1, "{info}");
+            info.contains(&format!("\ndb{db}:keys={keys},")).then_some(())
+        })
+        .await;
+    }
+    let table =
+        [("FLUSHDB; DBSIZE", "0"), ("SELECT 101; SET b 1; PEXPIRE b 1000; SCAN 0 MATCH b", "[0, [b]]")];
     client.check(&table).await;
     cluster.advance_clocks(2_000);
-    let table =
-        [("MGET a b", "[1, nil]"), ("KEYS *", "[a]"), ("FLUSHALL; GET a", "nil"), ("SELECT 0; DBSIZE", "0")];
+    let table = [
+        ("MGET a b", "[1, nil]"),
+        ("KEYS *", "[a]"),
+        ("FLUSHALL; GET a", "nil"),
+        ("SELECT 100; DBSIZE", "2"),
+        ("FLUSHALL; DBSIZE", "0"),
+    ];
     client.check(&table).await;
 }
 
@@ -132,13 +142,13 @@ async fn without_a_majority_a_change_is_never_acknowledged() {
     let hasty = ClientConfig { timeout: Duration::from_millis(300), ..ClientConfig::default() };
     let hasty = RedisFrontEnd::open_with(&cluster, hasty, Config::default()).await;
     let patient = RedisFrontEnd::open(&cluster).await;
-    let mut client = patient.select(1).await;
+    let mut client = patient.select(101).await;
     assert_eq!(client.ask("INCR n").await, "1");
     let owners = cluster.owners("n", 3);
     cluster.kill(owners[1]);
     assert_eq!(client.ask("INCR n").await, "2");
     cluster.kill(owners[2]);
-    let error = hasty.select(1).await.ask("INCR n").await;
+    let error = hasty.select(101).await.ask("INCR n").await;
     cluster.restart(owners[1]).await;
     cluster.restart(owners[2]).await;
     let outcomes: &[&str] = match error.split(' ').next() {
@@ -147,38 +157,6 @@ async fn without_a_majority_a_change_is_never_acknowledged() {
         _ => panic!("{error}"),
     };
     assert!(outcomes.contains(&&*client.ask("GET n").await), "after {error}");
-}
-
-#[tokio::test]
-async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
-    let plan = Plan { configure: |config| config.redis_db0 = Some(Db0::Atomic), ..Plan::of(3) };
-    let cluster = Cluster::start(plan).await;
-    let open = |db0| {
-        RedisFrontEnd::open_with(&cluster, patient(), Config { db0, flush: Some(true), ..Config::default() })
-    };
-    let (set, against) = (open(Some(Db0::Atomic)).await, open(Some(Db0::Quorum)).await);
-    let mut client = eventually("registers in database 0", || async {
-        let mut client = set.connect().await;
-        (client.ask("INCR n").await == "1").then_some(client)
-    })
-    .await;
-    let library = cluster.client().await;
-    library.put("n", "quorum").await.unwrap();
-    // This one has not been told, and must not begin with quorum keys.
-    let following = open(None).await;
-    assert_eq!(following.connect().await.ask("INCR n").await, "2");
-    assert_eq!(library.register(0, "n").get().await.unwrap().unwrap().value, "2");
-    assert_eq!(client.last("FLUSHALL; GET n").await, "nil");
-    assert!(client.ask("DKVS.GET n").await.ends_with(", [quorum]]"));
-
-    let cure =
-        "ERR database 0 is in the mode atomic in this cluster, but this server is set to quorum: start all…";
-    eventually("the view to arrive", || async {
-        against.connect().await.ask("GET n").await.starts_with("ERR").then_some(())
-    })
-    .await;
-    let table = [("SET n 1", cure), ("MULTI; GET n", cure), ("DISCARD; SELECT 1; INCR n", "1")];
-    against.connect().await.check(&table).await;
 }
 
 #[tokio::test]
@@ -213,7 +191,7 @@ async fn quorum_keys_count_what_they_refuse() {
     let metrics = Arc::clone(&config.metrics);
     let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
     let table = [
-        ("INCR n", "ERR INCR needs a consistent key: end your Redis URL with /16 to use database 16"),
+        ("INCR n", &*format!("ERR INCR needs a consistent key: {USE_BUNDLE}")),
         ("MULTI; SET n 1; INCR n; EXEC", "EXECABORT…"),
         ("SET n 1 EX 10 NX", "ERR SET NX needs…"),
         ("SET n 1 GET NX XX", "ERR syntax error"),
@@ -232,13 +210,13 @@ async fn a_transaction_is_one_step_or_has_no_effect() {
     let metrics = Arc::clone(&config.metrics);
     let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
     let refused = [
-        (0, "SET a 1; SET b 1", "these commands cannot be one step"),
-        (0, "SET a 1; EXPIRE a 100", "these commands cannot be one step"),
-        (0, "GET a; GET b", "these commands cannot be one step"),
-        (1, "INCR a; INCR b", "these commands cannot be one step"),
-        (1, "INCR a; DBSIZE", "these commands cannot be one step"),
-        (1, "MSET a 1 b 1; EXPIRE a 100", "these commands cannot be one step"),
-        (1, "INCR a; SELECT 2; INCR a", "a transaction cannot reach several databases"),
+        (100, "SET a 1; SET b 1", "these commands cannot be one step"),
+        (100, "SET a 1; EXPIRE a 100", "these commands cannot be one step"),
+        (100, "GET a; GET b", "these commands cannot be one step"),
+        (101, "INCR a; INCR b", "these commands cannot be one step"),
+        (101, "INCR a; DBSIZE", "these commands cannot be one step"),
+        (101, "MSET a 1 b 1; EXPIRE a 100", "these commands cannot be one step"),
+        (101, "INCR a; SELECT 102; INCR a", "a transaction cannot reach several databases"),
         (16, "INCR a; SELECT 17; INCR a", "a transaction cannot reach several databases"),
         (16, "FLUSHALL; INCR a", "FLUSHALL cannot be part of a larger step"),
     ];
@@ -254,7 +232,7 @@ async fn a_transaction_is_one_step_or_has_no_effect() {
         ("MULTI; GET a; PTTL a; EXEC", "[1, -1]"),
         ("MULTI; PING; EXEC", "[PONG]"),
     ];
-    for db in [0, 1, 16] {
+    for db in [100, 101, 0] {
         front_end.select(db).await.check(&one_step).await;
     }
 }
@@ -270,7 +248,7 @@ async fn a_refused_watch_aborts_the_next_transaction_only() {
         ("MULTI; GET a; EXEC", "[nil]"),
         ("WATCH a; UNWATCH; MULTI; SET a 1; EXEC", "[OK]"),
     ];
-    front_end.select(0).await.check(&table).await;
+    front_end.select(100).await.check(&table).await;
 }
 
 #[tokio::test]
@@ -288,20 +266,20 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         ("BITOP NOT a b".into(), "BITOP/several_keys"),
         ("SORT a GET x*".into(), "SORT/several_keys"),
         ("MSETNX a 1 b 2".into(), "MSETNX/several_keys"),
-        ("SELECT 0; WATCH a b".into(), "WATCH/several_keys"),
+        ("SELECT 100; WATCH a b".into(), "WATCH/several_keys"),
         ("WATCH a; MULTI; SET b 1; EXEC".into(), "EXEC/several_keys"),
         ("RENAME a b".into(), "RENAME/several_keys"),
         ("FLUSHDB".into(), "FLUSHDB/flush_off"),
         ("SETRANGE a 67108864 x".into(), "SETRANGE/limit"),
         (format!("MULTI; GET a; RPUSH a {huge}; EXEC"), "RPUSH/limit"),
         (format!("EVAL_RO return(redis.call('GET',KEYS[1])) 1 {key}"), "EVAL_RO/limit"),
-        (format!("SELECT 0; PSETEX a 9 {huge}"), "PSETEX/limit"),
+        (format!("SELECT 100; PSETEX a 9 {huge}"), "PSETEX/limit"),
         (format!("HSET h a {huge}"), "HSET/limit"),
         (format!("PUBLISH a {huge}"), "PUBLISH/limit"),
         (format!("SCRIPT LOAD {value}"), "SCRIPT LOAD/limit"),
         (format!("SET l {text}; LCS l l"), "LCS/limit"),
         ("EVAL ::a 0; EVAL repeat\tuntil(false) 0".into(), "EVAL/limit"),
-        ("SELECT 0; MULTI; BRPOPLPUSH a b 0".into(), "BRPOPLPUSH/several_keys"),
+        ("SELECT 100; MULTI; BRPOPLPUSH a b 0".into(), "BRPOPLPUSH/several_keys"),
         ("geopos a 1".into(), "GEOPOS/unsupported"),
         ("FUNCTION LOAD x".into(), "FUNCTION LOAD/unsupported"),
         ("EVAL redis.call('GEOPOS',KEYS[1]) 1 a".into(), "EVAL/unsupported"),
@@ -311,7 +289,7 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         ("SET s x; INCR s; LPUSH s 1; GET; GETT a; CLIENT NONSENSE".into(), ""),
     ];
     for (commands, label) in table {
-        let (mut client, before) = (front_end.select(1).await, metrics.refusals());
+        let (mut client, before) = (front_end.select(101).await, metrics.refusals());
         for command in commands.split("; ") {
             let words: Vec<_> =
                 command.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
@@ -323,48 +301,46 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         let expected = Vec::from_iter((!label.is_empty()).then(|| (label.to_owned(), 1)));
         assert_eq!(new, expected, "{commands:.60}");
     }
-    let advice = "ERR BLMOVE does not work in this database: for several keys in one step, use database 16…";
-    front_end.select(1).await.check(&[("BLMOVE a b LEFT LEFT 0", advice)]).await;
+    let advice =
+        format!("ERR BLMOVE does not work in this database: for several keys in one step, {USE_BUNDLE}");
+    front_end.select(101).await.check(&[("BLMOVE a b LEFT LEFT 0", &advice)]).await;
 }
 
 #[tokio::test]
-async fn a_new_cluster_has_the_database_0_of_its_flag_from_the_first_command() {
-    for (mode, expected, refusals) in [("atomic", "nil", 0), ("quorum", "ERR GETDEL needs", 2)] {
-        let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let arguments = format!("--memory --base-port 0 --http off --redis {address} --redis-db0 {mode}");
-        let mut command = Command::new(binary("dkvs-server"));
-        let server =
-            Process::start(command.args(arguments.split(' ')).current_dir(&directory), Stdio::piped());
-        let server = server.expect("the server starts");
-        for _ in 0..2 {
-            // On a busy machine the servers may miss the front end's timeout.
-            let reply = eventually("a reply that is no timeout", || async {
-                let reply = RawClient::connect(address).await.ask("GETDEL n").await;
-                Some(reply).filter(|reply| {
-                    !["TRYAGAIN", "CLUSTERDOWN", "UNKNOWN"].iter().any(|code| reply.starts_with(code))
-                })
-            });
-            let reply = reply.await;
-            assert!(reply.starts_with(expected), "{mode}: {reply}");
-        }
-
-        let library =
-            Client::connect_with(&format!("127.0.0.1:{}", server.base_port()), patient()).await.unwrap();
-        let reported = eventually("the status of all servers", || async {
-            let mut reported = 0;
-            for server in library.ring().servers().indices() {
-                let status = library.register_status(server).await.ok()??;
-                let of_db0 = status
-                    .refused_commands
-                    .iter()
-                    .filter(|it| it.command_and_reason().1 == RefusalReason::QuorumKeys);
-                reported += of_db0.map(|it| it.count).sum::<u64>();
-            }
-            Some(reported)
+async fn a_new_cluster_serves_each_kind_of_key_from_the_first_command_and_reports_its_refusals() {
+    let (directory, port) = (tempfile::tempdir().unwrap(), free_ports(1)[0]);
+    let address = SocketAddr::from(([127, 0, 0, 1], port));
+    let arguments = format!("--memory --base-port 0 --http off --redis {address}");
+    let mut command = Command::new(binary("dkvs-server"));
+    let server = Process::start(command.args(arguments.split(' ')).current_dir(&directory), Stdio::piped());
+    let server = server.expect("the server starts");
+    for (db, expected) in [(0, "$-1"), (116, "$-1"), (100, "-ERR GETDEL needs")].repeat(2) {
+        // On a busy machine the servers may miss the front end's timeout. Then a bundle closes the connection.
+        let reply = eventually("a reply that is no timeout", || async {
+            let mut client = RawClient::select(address, db).await;
+            client.send("GETDEL n\r\n").await;
+            let timeouts = ["-TRYAGAIN", "-CLUSTERDOWN", "-UNKNOWN"];
+            client.line().await.filter(|reply| !timeouts.iter().any(|code| reply.starts_with(code)))
         });
-        assert_eq!(reported.await, refusals);
-        let log = server.end_with("TERM").stderr;
-        assert_eq!(log.matches("refuses a command").count(), usize::from(refusals > 0), "{log}");
+        let reply = reply.await;
+        assert!(reply.starts_with(expected), "database {db}: {reply}");
     }
+
+    let library =
+        Client::connect_with(&format!("127.0.0.1:{}", server.base_port()), patient()).await.unwrap();
+    let reported = eventually("the status of all servers", || async {
+        let mut reported = 0;
+        for server in library.ring().servers().indices() {
+            let status = library.register_status(server).await.ok()??;
+            let of_quorum_keys = status
+                .refused_commands
+                .iter()
+                .filter(|it| it.command_and_reason().1 == RefusalReason::QuorumKeys);
+            reported += of_quorum_keys.map(|it| it.count).sum::<u64>();
+        }
+        Some(reported)
+    });
+    assert_eq!(reported.await, 2);
+    let log = server.end_with("TERM").stderr;
+    assert_eq!(log.matches("quorum keys refuse a Redis command").count(), 1, "{log}");
 }

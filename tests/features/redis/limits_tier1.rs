@@ -35,7 +35,7 @@ async fn last(client: &mut RawClient, commands: &str) -> String {
 async fn a_blocking_pop_delivers_more_than_one_command_could_add() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(1).await;
+    let mut client = front_end.select(101).await;
     for (key, add, pop) in QUEUES {
         fill(&mut client, key, add).await;
         let reply = client.ask(pop).await;
@@ -49,7 +49,7 @@ async fn a_long_pop_whose_client_has_left_is_put_back_in_its_order() {
     let front_end = RedisFrontEnd::open(&cluster).await;
     let library = cluster.client().await;
     for (key, add, pop) in QUEUES {
-        let mut client = front_end.select(1).await;
+        let mut client = front_end.select(101).await;
         fill(&mut client, key, add).await;
         let register = library.register(1, key);
         let before = register.get_large().await.unwrap().unwrap();
@@ -68,7 +68,7 @@ async fn a_step_that_is_too_large_for_one_proposal_has_its_whole_effect() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     let script = "EVAL \"for i = 1, 18 do redis.call('RPUSH', 'k', ('y'):rep(1e6)) end\" 1 k";
-    front_end.select(1).await.check(&[(script, "nil"), ("LLEN k", "18")]).await;
+    front_end.select(101).await.check(&[(script, "nil"), ("LLEN k", "18")]).await;
 
     let mut client = front_end.select(16).await;
     let pushes = vec![format!("RPUSH k {}", "y".repeat(1_000_000)); 18].join("; ");
@@ -93,7 +93,7 @@ async fn a_command_may_have_megabytes_of_elements_but_no_longer_element() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     let [a, b, c] = ["a", "b", "c"].map(|letter| letter.repeat(600_000));
-    for db in [1, 16] {
+    for db in [101, 16] {
         let mut client = front_end.select(db).await;
         assert_eq!(last(&mut client, &format!("HSET k {a} 1 {b} 2 {c} 3")).await, "3");
         assert_eq!(last(&mut client, &format!("HMGET k {c} {a}")).await, "[3, 1]");
@@ -107,7 +107,7 @@ async fn a_command_may_have_megabytes_of_elements_but_no_longer_element() {
 async fn any_limit_undoes_a_script_even_under_pcall() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(1).await;
+    let mut client = front_end.select(101).await;
     fill(&mut client, "large", QUEUES[1].1).await;
     let table = [
         ("large", "redis.pcall('ZUNION', 1, k)"),
@@ -140,7 +140,7 @@ async fn any_limit_undoes_a_script_even_under_pcall() {
 async fn any_limit_discards_a_transaction() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(1).await;
+    let mut client = front_end.select(101).await;
     let long = |len: usize| "y".repeat(len);
     let table = [
         format!("RPUSH k {}", long(9 << 20)),
@@ -182,7 +182,7 @@ async fn words_of_users_make_no_error_a_limit() {
     let patient = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
     let front_end = RedisFrontEnd::open_with(&cluster, patient, config).await;
     let key = "carts\tthat\thave\tmore\tthan\t5\titems";
-    for db in [1, 16] {
+    for db in [101, 16] {
         let mut client = front_end.select(db).await;
         let caught = "redis.pcall('XREADGROUP','GROUP','g','me','STREAMS',KEYS[1],'>')return'caught'";
         assert_eq!(last(&mut client, &format!("EVAL {caught} 1 {key}")).await, "caught");

@@ -41,8 +41,8 @@ fn sorted_lines(text: &str) -> Vec<&str> {
 async fn long_replies_keep_their_form_in_both_protocols_and_in_scripts() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut two = front_end.select(1).await;
-    let mut three = front_end.select(1).await;
+    let mut two = front_end.select(101).await;
+    let mut three = front_end.select(101).await;
     text(&mut three, "HELLO 3").await;
     fill(&mut two, "ZADD z", |number| format!("{number} {}", member(number))).await;
     fill(&mut two, "HSET h", |number| format!("{} {number}", member(number))).await;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use dkvs::{Client, ClientConfig, MemorySource};
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::{Process, binary};
@@ -116,7 +117,7 @@ async fn tombstone_gc_collects_more_names_than_fit_the_memory() {
     let directory = tempfile::tempdir().unwrap();
     let (mut fleet, redis) = container
         .start(directory.path(), "timeout_max_ms = 1000\ndurability = \"interval\"\nreap_interval_ms = 0");
-    let mut client = RawClient::connect(redis).await;
+    let mut client = RawClient::select(redis, QUORUM_KEYS).await;
     for number in 0..KEYS {
         let key = format!("{number:030000}");
         client.send(request(&["SET", &key, "v"]) + &request(&["DEL", &key])).await;
@@ -145,8 +146,7 @@ async fn long_requests_wait_for_memory_and_work_beyond_it_is_refused() {
     let (_fleet, redis) = container.start(directory.path(), "");
     let value = "v".repeat(8 << 20);
     let write = async |number: usize| {
-        let mut client = RawClient::connect(redis).await;
-        client.ask(["SELECT 0", "SELECT 1", "SELECT 16"][number % 3]).await;
+        let mut client = RawClient::select(redis, [QUORUM_KEYS, 101, 16][number % 3]).await;
         let key = number.to_string();
         client.send(request(&["SET", &key, &value])).await;
         assert_eq!(client.reply().await, "OK");
@@ -154,11 +154,11 @@ async fn long_requests_wait_for_memory_and_work_beyond_it_is_refused() {
     };
     join_all((0..24).map(write)).await;
 
-    let mut client = RawClient::connect(redis).await;
+    let mut client = RawClient::select(redis, QUORUM_KEYS).await;
     let refusal = client.ask("MGET 0 3 6 9 12").await;
     assert!(refusal.starts_with("ERR") && refusal.contains("16777216"), "{refusal:.100}");
     let hog = "local all = {} for i = 1, 40 do all[i] = redis.call('GET', KEYS[1]) .. i end";
-    client.ask("SELECT 1").await;
+    client.ask("SELECT 101").await;
     client.send(request(&["EVAL", hog, "1", "1"])).await;
     let refusal = client.reply().await;
     assert!(refusal.contains("limit of 64 MiB of memory"), "{refusal}");
@@ -171,7 +171,7 @@ async fn no_command_of_a_pipeline_waits_for_the_memory_of_later_long_values() {
     let Some(container) = Container::new(512) else { return };
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, redis) = container.start(directory.path(), "");
-    let mut client = RawClient::connect(redis).await;
+    let mut client = RawClient::select(redis, QUORUM_KEYS).await;
     let value = "v".repeat(7 << 20);
     let keys = Vec::from_iter((0..24).map(|number| number.to_string()));
     for key in &keys {

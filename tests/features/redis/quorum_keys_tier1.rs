@@ -183,7 +183,7 @@ async fn there_are_limits_on_connections_silence_and_memory() {
     let front_end = RedisFrontEnd::open_with(&cluster, client, config).await;
     let (mut first, mut second) = (front_end.connect().await, front_end.connect().await);
     assert_eq!((first.ask("PING").await, second.ask("PING").await), ("PONG".into(), "PONG".into()));
-    let refusal = front_end.connect().await.line().await;
+    let refusal = front_end.connect_as_user().await.line().await;
     assert_eq!(refusal.as_deref(), Some("-ERR max number of clients reached"));
 
     second.send("*2\r\n$4\r\nECHO\r\n$2000000\r\nabc").await;

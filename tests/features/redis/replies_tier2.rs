@@ -168,17 +168,17 @@ async fn replies_are_those_of_redis_byte_for_byte() {
     for version in [2, 3] {
         let random = random_commands(version);
         for (db, commands) in [
-            (0, COMMANDS),
-            (1, COMMANDS),
-            (1, ATOMIC_COMMANDS),
-            (1, SCRIPT_COMMANDS),
-            (1, &random),
-            (16, BUNDLE_COMMANDS),
+            (100, COMMANDS),
+            (101, COMMANDS),
+            (101, ATOMIC_COMMANDS),
+            (101, SCRIPT_COMMANDS),
+            (101, &random),
+            (0, BUNDLE_COMMANDS),
         ] {
-            let mut clients = [RawClient::connect(redis).await, front_end.connect().await];
+            let mut clients = [RawClient::select(redis, db % 100).await, front_end.select(db).await];
             for client in &mut clients {
-                client.send(format!("FLUSHALL\r\nSELECT {db}\r\nHELLO {version}\r\n")).await;
-                assert_eq!([client.reply().await, client.reply().await], ["OK", "OK"]);
+                client.send(format!("FLUSHALL\r\nHELLO {version}\r\n")).await;
+                assert_eq!(client.reply().await, "OK");
                 client.reply_bytes().await;
             }
             let [theirs, ours] = &mut clients;
@@ -190,12 +190,13 @@ async fn replies_are_those_of_redis_byte_for_byte() {
                 .filter(|line| !line.is_empty() && !line.starts_with('#'))
                 .filter(is_comparable)
             {
-                let differs = line.starts_with("! ") || (db == 0 && line.starts_with("0! "));
+                let differs = line.starts_with("! ") || (db == 100 && line.starts_with("100! "));
                 let command = line
-                    .trim_start_matches("0! ")
+                    .trim_start_matches("100! ")
                     .trim_start_matches("! ")
                     .replace("SELECT 0", &format!("SELECT {db}"));
-                theirs.send(format!("{command}\r\n")).await;
+                // The databases 0 to 9 of Redis stand for 100 to 109.
+                theirs.send(command.replace("SELECT 10", "SELECT ") + "\r\n").await;
                 ours.send(format!("{command}\r\n")).await;
                 let request = format!("{command} (database {db}, RESP{version})");
                 compare(&request, theirs.reply_bytes().await, ours.reply_bytes().await, !differs);

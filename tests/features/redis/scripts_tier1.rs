@@ -21,7 +21,7 @@ async fn a_rate_limit_through_three_front_ends_is_exact_and_nobody_starves() {
     let front_ends = join_all((0..3).map(|_| RedisFrontEnd::open(&cluster))).await;
     let (mut clients, call) = (Vec::new(), eval(LIMITER, &format!("1 calls {LIMIT}")));
     for connection in 0..CONNECTIONS {
-        let mut client = front_ends[connection % 3].select(1).await;
+        let mut client = front_ends[connection % 3].select(101).await;
         client.ask(&eval(LIMITER, "1 calls 0")).await;
         clients.push(client);
     }
@@ -51,7 +51,7 @@ async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
         (&after_set("redis.pcall('get', 'b')", "2 a b"), one_key),
         (&after_set("pcall(redis.call, 'del', 'a', 'b')", "2 a b"), one_key),
         (&after_set("redis.call('keys', '*')", "1 a"), one_key),
-        (&after_set("redis.call('select', 2)", "1 a"), one_key),
+        (&after_set("redis.call('select', 102)", "1 a"), one_key),
         (&after_set("while true do pcall(function() while true do end end) end", "1 a"), "ERR…"),
         (&after_set("local s = 'x' while true do s = s .. s end", "1 a"), "ERR…"),
         ("EXISTS a b", "0"),
@@ -67,11 +67,11 @@ async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
             "MULTI; SCRIPT LOAD \"return 1+1\"; EVALSHA a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9 1 a; GET a; EXEC",
             "[a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9, 2, 3]",
         ),
-        ("SELECT 0", "OK"),
+        ("SELECT 100", "OK"),
         (&eval("return KEYS[1]", "1 a"), "a"),
         (&after_set("", "1 a"), "ERR EVAL needs a consistent key…"),
     ];
-    front_end.select(1).await.check(&table).await;
+    front_end.select(101).await.check(&table).await;
 }
 
 #[tokio::test]
@@ -121,7 +121,7 @@ async fn a_runaway_script_shows_in_the_health_of_its_server_and_any_other_kills_
 async fn long_values_of_other_databases_do_not_wait_for_a_long_step_with_long_arguments() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let (mut busy, mut other) = (front_end.select(1).await, front_end.select(2).await);
+    let (mut busy, mut other) = (front_end.select(101).await, front_end.select(102).await);
     let endless = "while true do redis.call('incr', 'n') local _ = ('x'):rep(8e6) end";
     let long = "x".repeat(8 << 20);
     let words =
@@ -159,7 +159,7 @@ async fn endless_scripts_keep_no_other_key_waiting() {
     const ENDLESS: usize = 250;
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let (mut hog, mut other) = (front_end.select(1).await, front_end.select(1).await);
+    let (mut hog, mut other) = (front_end.select(101).await, front_end.select(101).await);
     hog.send(format!("{}\r\n", eval("while true do end", "1 a")).repeat(ENDLESS) + "DBSIZE\r\n").await;
     hog.send("SET after 1\r\n").await;
     let table = [(&*eval(LIMITER, "1 b 9"), "1"), ("INCR b", "2"), ("EXISTS after", "0")];
@@ -170,7 +170,7 @@ async fn endless_scripts_keep_no_other_key_waiting() {
 async fn a_pipeline_on_one_key_keeps_its_order_and_shares_its_syncs() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(1).await;
+    let mut client = front_end.select(101).await;
     let commands =
         ["INCR n", &eval(LIMITER, "1 n 9999"), "INCRBYFLOAT n 1", "GET n"].map(|line| format!("{line}\r\n"));
     client.send(commands.concat().repeat(200)).await;

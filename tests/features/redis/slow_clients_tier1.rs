@@ -65,7 +65,7 @@ async fn a_pipeline_beyond_the_budget_works_for_a_client_that_reads() {
 
 #[tokio::test]
 async fn clients_that_do_not_read_give_way_to_those_that_do() {
-    tokio::join!(give_way(0), give_way(1));
+    tokio::join!(give_way(100), give_way(101));
 }
 
 async fn give_way(db: u8) {

@@ -1,7 +1,7 @@
 //! Libraries that need scripts, collections or pub/sub run unchanged on three real servers.
 //!
-//! `clients/` has the programs, which also pass against a Redis with 32 databases. Without a library its test prints
-//! `SKIPPED`.
+//! `clients/` has the programs, which also pass against Redis. They take the addresses of the front ends, which may end
+//! with a database. Without a library its test prints `SKIPPED`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use dkvs::{Client, ClientConfig};
 use dkvs_tests::PATIENCE;
 use dkvs_tests::fleet::Fleet;
-use dkvs_tests::processes::{Process, binary};
+use dkvs_tests::processes::{Ended, Process, binary};
 use dkvs_tests::tools::skip;
 
 /// The command that runs a program of `tests/clients`. Calls [`skip`] and returns `None` if one of
@@ -63,19 +63,40 @@ async fn servers(directory: &Path) -> (Fleet, Vec<SocketAddr>) {
     (fleet, front_ends)
 }
 
-/// Runs a program that needs these modules against a new cluster.
+/// Runs a program that needs these modules against a new cluster, with its default URL.
 async fn passes(program: &str, modules: &[&str]) {
-    let Some(mut command) = client_program(program, modules) else { return };
+    passes_at(&[""], program, modules).await;
+}
+
+/// Like [`passes`], beside a second run on registers. docs/reference/support.md says which libraries can use those.
+async fn also_passes_on_registers(program: &str, modules: &[&str]) {
+    passes_at(&["", "/101"], program, modules).await;
+}
+
+/// Runs the program once for each path of a URL, all at the same time.
+async fn passes_at(paths: &[&str], program: &str, modules: &[&str]) {
+    let commands: Option<Vec<_>> = paths.iter().map(|_| client_program(program, modules)).collect();
+    let Some(commands) = commands else { return };
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, front_ends) = servers(directory.path()).await;
-    command.args(front_ends.iter().map(ToString::to_string));
-    let ended = Process::spawn(&mut command, Stdio::piped()).wait();
+    let mut runs = Vec::new();
+    for (mut command, path) in commands.into_iter().zip(paths) {
+        command.args(front_ends.iter().map(|address| format!("{address}{path}")));
+        runs.push((path, Process::spawn(&mut command, Stdio::piped())));
+    }
+    for (path, run) in runs {
+        expect_done(&format!("{program} at {path:?}"), &run.wait());
+    }
+}
+
+/// Checks that a program of `tests/clients` has found everything in order.
+pub(crate) fn expect_done(program: &str, ended: &Ended) {
     assert_eq!((ended.status, &*ended.stdout), (Some(0), "done\n"), "{program} says:\n{}", ended.stderr);
 }
 
 #[tokio::test]
 async fn the_lock_of_redis_py_excludes() {
-    passes("redis_py_lock.py", &["redis"]).await;
+    also_passes_on_registers("redis_py_lock.py", &["redis"]).await;
 }
 
 #[tokio::test]
@@ -90,22 +111,22 @@ async fn django_redis_caches_counts_locks_and_keeps_sessions() {
 
 #[tokio::test]
 async fn flask_limiter_keeps_an_exact_limit_in_fixed_moving_and_sliding_windows() {
-    passes("flask_rate_limits.py", &["flask_limiter", "redis"]).await;
+    also_passes_on_registers("flask_rate_limits.py", &["flask_limiter", "redis"]).await;
 }
 
 #[tokio::test]
 async fn celery_delivers_results_of_tasks_groups_and_polled_chords() {
-    passes("celery_results.py", &["celery", "redis"]).await;
+    also_passes_on_registers("celery_results.py", &["celery", "redis"]).await;
 }
 
 #[tokio::test]
 async fn redlock_excludes_on_one_resource_and_on_two() {
-    passes("redlock_locks.js", &["redlock", "ioredis"]).await;
+    also_passes_on_registers("redlock_locks.js", &["redlock", "ioredis"]).await;
 }
 
 #[tokio::test]
 async fn rate_limiter_flexible_keeps_an_exact_limit() {
-    passes("rate_limiter_flexible.js", &["rate-limiter-flexible", "ioredis"]).await;
+    also_passes_on_registers("rate_limiter_flexible.js", &["rate-limiter-flexible", "ioredis"]).await;
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use dkvs::{Client, ClientConfig, EndpointConfig};
+use dkvs::{Client, ClientConfig, EndpointConfig, Numbering};
 use dkvs_auth::{Keys, Role};
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
@@ -41,9 +41,6 @@ const CLIENTS: [(&str, &str, &str); 5] = [
 
 /// Each test runs a dozen clients with short timeouts. Two such tests at once starve a small machine.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
-
-/// The database of the manual's connection lines.
-const BUNDLE: u8 = 16;
 
 /// The group of the server that is cut off.
 const GROUP: u32 = 4_242;
@@ -78,7 +75,8 @@ impl Servers {
         let count = if fault == Fault::Removed { 4 } else { 3 };
         // The worst case: clients begin at the first server, which also is the proposer of their bundle.
         // The ring follows from the ports, so this takes a few tries.
-        let partition = partition_of(&name_of(BUNDLE, &bundle_key(BUNDLE)));
+        let bundle = Numbering::Bundles.keyspace(0).unwrap().db();
+        let partition = partition_of(&name_of(bundle, &bundle_key(bundle)));
         let mut fleet = loop {
             let fleet =
                 Fleet::new(&binary("dkvs-server"), directory.path(), count, "cluster_key = \"cluster.key\"");
@@ -173,7 +171,7 @@ impl Servers {
         let sums: Vec<u64> = serde_json::from_value(report["sums"].clone()).unwrap();
         let count = async || {
             let mut client = RawClient::connect(self.front_ends[1]).await;
-            client.last(&format!("AUTH {}; SELECT {BUNDLE}", credential(Role::Read))).await;
+            client.ask(&format!("AUTH {}", credential(Role::Read))).await;
             client.send(format!("GET {key}\r\n")).await;
             // In an outage, a bundle closes the connection in place of a reply.
             let reply = String::from_utf8(client.reply_bytes().await).ok()?;
@@ -298,14 +296,13 @@ async fn haproxy_keeps_the_last_server_though_that_takes_itself_for_cut_off() {
     haproxy.wait_for_log("Server dkvs/dkvs1 is DOWN");
     let read = async || {
         let mut client = RawClient::connect(address).await;
-        client
-            .send(format!("AUTH {}\r\nPING\r\nDKVS.QUORUM 3 1 2\r\nGET color\r\n", credential(Role::Read)))
-            .await;
+        let commands = "PING\r\nSELECT 100\r\nDKVS.QUORUM 3 1 2\r\nGET color\r\n";
+        client.send(format!("AUTH {}\r\n{commands}", credential(Role::Read))).await;
         let mut replies = Vec::new();
-        for _ in 0..4 {
+        for _ in 0..5 {
             replies.push(String::from_utf8(client.reply_bytes().await).unwrap());
         }
-        (replies[1].starts_with("-MASTERDOWN") && replies[3].contains("green")).then_some(())
+        (replies[1].starts_with("-MASTERDOWN") && replies[4].contains("green")).then_some(())
     };
     eventually("a read with R = 1", read).await;
 }

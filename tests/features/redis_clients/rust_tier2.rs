@@ -25,13 +25,7 @@ async fn redis_rs_works() {
         let mut pipeline = redis::pipe();
         pipeline.set("a", 5).ignore().get("a").exists("b");
         assert_eq!(pipeline.query_async::<(i32, bool)>(&mut connection).await.unwrap(), (5, false));
-        let refused = pipeline.atomic().query_async::<()>(&mut connection).await.unwrap_err();
-        assert!(refused.to_string().contains("cannot be one step"), "{refused}");
-
-        let refused = connection.incr::<_, _, i32>("a", 1).await.unwrap_err();
-        assert!(
-            refused.to_string().contains("needs a consistent key: end your Redis URL with /16"),
-            "{refused}"
-        );
+        assert_eq!(pipeline.atomic().query_async::<(i32, bool)>(&mut connection).await.unwrap(), (5, false));
+        assert_eq!(connection.incr::<_, _, i32>("a", 1).await.unwrap(), 6);
     }
 }

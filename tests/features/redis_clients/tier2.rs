@@ -78,7 +78,7 @@ async fn redis_py_works() {
 }
 
 #[tokio::test]
-async fn django_keeps_its_cache_and_its_sessions_in_a_bundle() {
+async fn django_keeps_its_cache_and_its_sessions() {
     let check = ["python3", "-c", "import django, redis"];
     let package = "Django with redis-py (PyPI packages django and redis)";
     let printed = session(&check, package, "python3", &["django_cache.py", "PORT"]).await;

@@ -204,7 +204,8 @@ async fn a_founder_on_a_copy_from_its_single_days_tells_its_redis_clients_why_it
     eventually("a refusal with the reason", async || {
         // The server closes its connections once, when it finds out.
         let mut client = RawClient::connect(redis).await;
-        client.send("GET k\r\n").await;
+        client.send("SELECT 100\r\nGET k\r\n").await;
+        client.reply_bytes().await;
         String::from_utf8_lossy(&client.reply_bytes().await).contains("older copy").then_some(())
     })
     .await;

@@ -137,10 +137,15 @@ fn front_ends_with_a_certificate_encrypt_everything() {
 
     let line = credential(Role::Write);
     let long = "x".repeat(1_000_000);
-    let request =
-        format!("AUTH {line}\r\n*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000000\r\n{long}\r\nGET a\r\nQUIT\r\n");
+    let request = format!(
+        "AUTH {line}\r\nSELECT 100\r\n*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000000\r\n{long}\r\nGET a\r\nQUIT\r\n"
+    );
     let answer = ask_encrypted(redis, &trusted, &request).unwrap();
-    assert!(answer == format!("+OK\r\n+OK\r\n$1000000\r\n{long}\r\n+OK\r\n"), "{} bytes", answer.len());
+    assert!(
+        answer == format!("+OK\r\n+OK\r\n+OK\r\n$1000000\r\n{long}\r\n+OK\r\n"),
+        "{} bytes",
+        answer.len()
+    );
     let request = format!(
         "GET /v2/keys/a HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {line}\r\n\r\n"
     );

@@ -171,7 +171,7 @@ const WRITES: &str = "\
     zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore \
     pfadd pfmerge";
 
-/// Commands that need the role `admin`.
+/// Commands that need the role `admin` on quorum keys.
 const FOR_ADMINS: [&str; 16] = [
     "client|kill",
     "client|no-evict",
@@ -235,6 +235,8 @@ async fn each_role_may_run_its_redis_commands() {
         for role in [Role::Read, Role::Write, Role::Admin] {
             let mut client = front_end.connect().await;
             assert_eq!(client.ask(&format!("AUTH {}", credential(role))).await, "OK");
+            // Quorum keys refuse the commands that would block.
+            assert_eq!(client.ask("SELECT 100").await, "OK");
             let reply = client.ask(&command).await;
             let refusal = format!("NOPERM this user has no permissions to run the '{name}' command");
             assert_eq!(reply == refusal, role < needed, "{role}: {command}: {reply}");
@@ -258,7 +260,7 @@ async fn a_script_has_the_role_of_its_caller() {
     let [set, publish, get] = ["'set', KEYS[1], 1", "'publish', 'a', 1", "'get', KEYS[1]"]
         .map(|words| format!("EVAL \"return redis.call({words})\" 1 a"));
     let table = [
-        (&*format!("AUTH {}; SELECT 1; {set}", credential(Role::Read)), "ERR ACL failure in script…"),
+        (&*format!("AUTH {}; SELECT 101; {set}", credential(Role::Read)), "ERR ACL failure in script…"),
         (&publish, "ERR ACL failure in script…"),
         (&get, "nil"),
         (&format!("AUTH {}; {set}", credential(Role::Write)), "OK"),

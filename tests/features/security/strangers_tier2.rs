@@ -3,7 +3,7 @@
 
 use std::net::{SocketAddr, UdpSocket as BlockingSocket};
 
-use dkvs::{ClientConfig, Context};
+use dkvs::{ClientConfig, Context, Numbering};
 use dkvs_auth::{Keys, Role};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::causal::version::Dot;
@@ -342,6 +342,8 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
         AdminRequest::ExplainRegister { ring, name: key.into() },
         AdminRequest::RecoverRegisters { epoch },
+        AdminRequest::OldNumbers,
+        AdminRequest::Renumber { epoch, numbering: Numbering::Bundles },
     ];
     let (durability, cause, record) = (Durability::Memory, Cause::Put, "");
     let asks = [
@@ -479,6 +481,8 @@ fn place(request: &Request) -> usize {
             AdminRequest::DiskCapacity => 68,
             AdminRequest::Memory => 76,
             AdminRequest::EvictionGoal(_) => 82,
+            AdminRequest::OldNumbers => 85,
+            AdminRequest::Renumber { .. } => 86,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -549,7 +553,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=84), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=86), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -41,7 +41,7 @@ async fn a_revocation_ends_waiters_of_all_kinds() {
     let tag = format!("\"{}\"", events.next().unwrap().0);
     let poll = spawn_blocking(move || get(to, &format!("{KEY}?wait=600"), ("if-none-match", &tag)));
     let mut redis = RawClient::connect(server.redis).await;
-    redis.check(&[(&*format!("AUTH {}; SELECT 1", credential(Role::Write)), "OK")]).await;
+    redis.check(&[(&*format!("AUTH {}; SELECT 101", credential(Role::Write)), "OK")]).await;
     redis.send("BLPOP jobs 0\r\n").await;
     let mut native = client(&server.fleet, &secrets(), "eve").await.get("k").watch();
     native.next().await.unwrap().unwrap();

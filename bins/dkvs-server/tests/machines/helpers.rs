@@ -23,6 +23,7 @@ pub(crate) fn machine(directory: &Path, machine: u8, count: u8) -> Command {
     server
 }
 
+/// Connects to the quorum keys.
 pub(crate) async fn connect(machine: u8) -> RawClient {
-    RawClient::connect(SocketAddr::new(host(machine).parse().unwrap(), 7000)).await
+    RawClient::select(SocketAddr::new(host(machine).parse().unwrap(), 7000), 100).await
 }

@@ -12,7 +12,7 @@ async fn the_threads_of_a_front_end_act_as_one_and_a_directory_keeps_its_number_
     let mut clients = [connect(9).await, connect(9).await, connect(9).await];
     assert_eq!(clients[0].ask("SET key v").await, "OK");
     for client in &mut clients {
-        client.send(format!("DEL key\r\nSELECT 1\r\n{}", "INCR counter\r\n".repeat(500))).await;
+        client.send(format!("DEL key\r\nSELECT 101\r\n{}", "INCR counter\r\n".repeat(500))).await;
     }
     let mut replies = Vec::new();
     for client in &mut clients {

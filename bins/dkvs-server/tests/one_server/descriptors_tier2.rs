@@ -31,6 +31,8 @@ fn idle_connections_of_all_protocols_leave_descriptors_for_the_store() {
     let server = up_with_files(directory.path(), &arguments, FILES_MAX);
     let (redis, http) = (address(&server.banner, " -p "), address(&server.banner, "http://127.0.0.1:"));
     let mut writer = TcpStream::connect(&redis).unwrap();
+    writer.write_all(b"SELECT 100\r\n").unwrap();
+    assert_eq!(first_line(&mut writer), "+OK\r\n");
     let connect = |to: &str| -> Vec<_> { (0..IDLE).map(|_| TcpStream::connect(to).unwrap()).collect() };
     let mut own = connect(&format!("127.0.0.1:{}", server.base_port()));
     let (mut redis, mut http) = (connect(&redis), connect(&http));

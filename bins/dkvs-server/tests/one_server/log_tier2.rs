@@ -38,7 +38,7 @@ fn with_full_log(directory: &Path) -> (Process, PipeReader) {
 fn a_server_with_a_full_log_serves_and_stops() {
     let directory = tempfile::tempdir().unwrap();
     let (server, _unread) = with_full_log(directory.path());
-    assert_eq!(ask(&server, " -p ", "SET a 1\r\nQUIT\r\n"), "+OK\r\n+OK\r\n");
+    assert_eq!(ask(&server, " -p ", "SELECT 100\r\nSET a 1\r\nQUIT\r\n"), "+OK\r\n".repeat(3));
     assert_eq!(server.end_with("TERM").status, Some(0));
 }
 

@@ -171,3 +171,35 @@ impl OldUse {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn is_used_after(old_use: &OldUse, time: Duration) -> bool {
+        old_use.tick();
+        sleep(time).await;
+        old_use.tick();
+        old_use.report().are_used
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_number_is_in_use_for_a_minute_after_a_command() {
+        let old_use = OldUse::default();
+        old_use.note(Numbering::Bundles);
+        assert!(!old_use.report().are_used);
+        old_use.note(Numbering::Old(Db0::Quorum));
+        assert!(is_used_after(&old_use, IN_USE_FOR / 2).await);
+        assert!(!is_used_after(&old_use, IN_USE_FOR).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_number_is_in_use_as_long_as_a_client_is_blocked_in_it() {
+        let old_use = OldUse::default();
+        let _elsewhere = old_use.while_waiting(101);
+        let blocked = old_use.while_waiting(1);
+        assert!(is_used_after(&old_use, 2 * IN_USE_FOR).await);
+        drop(blocked);
+        assert!(!is_used_after(&old_use, IN_USE_FOR).await);
+    }
+}
