@@ -163,10 +163,11 @@ async fn huey_runs_schedules_and_retries_tasks() {
 
 #[tokio::test]
 async fn four_applications_run_side_by_side_in_the_databases_0_to_3_and_one_clears_only_its_own() {
+    // These leave results or dead letters behind.
     let applications: [(&str, &[&str]); 4] = [
         ("celery_broker.py", &["celery", "redis"]),
         ("rq_jobs.py", &["rq"]),
-        ("bullmq_jobs.js", &["bullmq", "ioredis"]),
+        ("arq_jobs.py", &["arq"]),
         ("dramatiq_actors.py", &["dramatiq", "redis"]),
     ];
     let commands: Option<Vec<_>> =

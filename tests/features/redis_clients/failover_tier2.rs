@@ -42,6 +42,9 @@ const CLIENTS: [(&str, &str, &str); 5] = [
 /// Each test runs a dozen clients with short timeouts. Two such tests at once starve a small machine.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
+/// The database of the manual's connection lines.
+const BUNDLE: u8 = 0;
+
 /// The group of the server that is cut off.
 const GROUP: u32 = 4_242;
 
@@ -74,9 +77,9 @@ impl Servers {
         write_key(directory.path(), &secrets());
         let count = if fault == Fault::Removed { 4 } else { 3 };
         // The worst case: clients begin at the first server, which also is the proposer of their bundle.
+        let stored = Numbering::Bundles.keyspace(BUNDLE).unwrap().db();
+        let partition = partition_of(&name_of(stored, &bundle_key(stored)));
         // The ring follows from the ports, so this takes a few tries.
-        let bundle = Numbering::Bundles.keyspace(0).unwrap().db();
-        let partition = partition_of(&name_of(bundle, &bundle_key(bundle)));
         let mut fleet = loop {
             let fleet =
                 Fleet::new(&binary("dkvs-server"), directory.path(), count, "cluster_key = \"cluster.key\"");
@@ -171,7 +174,7 @@ impl Servers {
         let sums: Vec<u64> = serde_json::from_value(report["sums"].clone()).unwrap();
         let count = async || {
             let mut client = RawClient::connect(self.front_ends[1]).await;
-            client.ask(&format!("AUTH {}", credential(Role::Read))).await;
+            client.last(&format!("AUTH {}; SELECT {BUNDLE}", credential(Role::Read))).await;
             client.send(format!("GET {key}\r\n")).await;
             // In an outage, a bundle closes the connection in place of a reply.
             let reply = String::from_utf8(client.reply_bytes().await).ok()?;

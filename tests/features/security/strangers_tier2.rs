@@ -3,13 +3,14 @@
 
 use std::net::{SocketAddr, UdpSocket as BlockingSocket};
 
-use dkvs::{ClientConfig, Context, Numbering};
+use dkvs::{ClientConfig, Context};
 use dkvs_auth::{Keys, Role};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::causal::version::Dot;
 use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::ring::RingId;
@@ -337,13 +338,13 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::DiskCapacity,
         AdminRequest::Memory,
         AdminRequest::EvictionGoal(16),
+        AdminRequest::OldNumbers,
+        AdminRequest::Renumber { epoch, numbering: Numbering::Bundles },
         AdminRequest::Cluster.aware(),
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
         AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
         AdminRequest::ExplainRegister { ring, name: key.into() },
         AdminRequest::RecoverRegisters { epoch },
-        AdminRequest::OldNumbers,
-        AdminRequest::Renumber { epoch, numbering: Numbering::Bundles },
     ];
     let (durability, cause, record) = (Durability::Memory, Cause::Put, "");
     let asks = [
