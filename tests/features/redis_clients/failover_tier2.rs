@@ -299,14 +299,13 @@ async fn haproxy_keeps_the_last_server_though_that_takes_itself_for_cut_off() {
     haproxy.wait_for_log("Server dkvs/dkvs1 is DOWN");
     let read = async || {
         let mut client = RawClient::connect(address).await;
-        client
-            .send(format!("AUTH {}\r\nPING\r\nDKVS.QUORUM 3 1 2\r\nGET color\r\n", credential(Role::Read)))
-            .await;
+        let commands = "PING\r\nSELECT 100\r\nDKVS.QUORUM 3 1 2\r\nGET color\r\n";
+        client.send(format!("AUTH {}\r\n{commands}", credential(Role::Read))).await;
         let mut replies = Vec::new();
-        for _ in 0..4 {
+        for _ in 0..5 {
             replies.push(String::from_utf8(client.reply_bytes().await).unwrap());
         }
-        (replies[1].starts_with("-MASTERDOWN") && replies[3].contains("green")).then_some(())
+        (replies[1].starts_with("-MASTERDOWN") && replies[4].contains("green")).then_some(())
     };
     eventually("a read with R = 1", read).await;
 }
