@@ -4,7 +4,7 @@
 #   docker compose exec dkvs-1 dkvs-server keygen /key/cluster.key --client me --role admin    # prints a credential
 #
 # Redis is on the ports 6379 to 6381, the live page on 8080, Prometheus on 9090 and Grafana on 3000, all on loopback.
-# A Redis application connects to redis://:CREDENTIAL@127.0.0.1:6379/16.
+# A Redis application connects to redis://:CREDENTIAL@127.0.0.1:6379.
 name: dkvs
 
 x-image: &image

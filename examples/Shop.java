@@ -19,7 +19,7 @@ public record Shop(HttpClient client, String server, String credential) {
         shop.send("PUT", "/v2/keys/session:42?overwrite&ttl=1800", "alice");
         System.out.println("session: " + shop.send("GET", "/v2/keys/session:42?latest", "").body());
 
-        // Registers are atomic, so they can count and lock. Redis clients see these in database 1.
+        // Registers are atomic, so they can count and lock. Redis clients see these in database 101.
         System.out.println("orders: " + shop.send("POST", "/v2/registers/1/orders?add=1", "").body());
 
         // The lock expires if its holder dies. The ETag keeps a late holder from freeing the lock of the next one.

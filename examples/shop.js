@@ -9,9 +9,8 @@ const { DKVS_CREDENTIAL: password, DKVS_CA: authority } = process.env;
 const tls = authority ? { ca: readFileSync(authority) } : undefined;
 
 // Every server is also a sentinel, so the client moves to another one when its own fails.
-// Database 16 is a bundle: it has most commands of Redis, and each is atomic.
 const client = new Redis({
-  name: 'mymaster', sentinels, db: 16, password, sentinelPassword: password,
+  name: 'mymaster', sentinels, password, sentinelPassword: password,
   tls, sentinelTLS: tls, enableTLSForSentinelMode: Boolean(tls),
   connectTimeout: 2000, socketTimeout: 2000, sentinelCommandTimeout: 2000,
 });

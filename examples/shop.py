@@ -14,8 +14,7 @@ if authority := os.environ.get("DKVS_CA"):
 
 # Every server is also a sentinel, so the client moves to another one when its own fails.
 sentinel = redis.Sentinel(servers, sentinel_kwargs=options, decode_responses=True, **options)
-# Database 16 is a bundle: it has most commands of Redis, and each is atomic.
-client: redis.Redis = sentinel.master_for("mymaster", db=16)
+client: redis.Redis = sentinel.master_for("mymaster")
 
 client.set("session:42", "alice", ex=1800)
 print("session:", client.get("session:42"))

@@ -1,4 +1,4 @@
-"""Three servers whose database 0 is a bundle, and the CPU time that they take."""
+"""Three servers for work in bundles, and the CPU time that they take."""
 
 import contextlib
 import sys
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from helpers.servers import Redis, Server, cluster
 
-SETTINGS = 'redis_db0 = "bundle"\nredis_flush = true\n'
+SETTINGS = "redis_flush = true\n"
 SWEEP_SECONDS = 4
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 
-from helpers.servers import Redis, Server
+from helpers.servers import REGISTERS, Redis, Server
 
 # With so many, each of three servers very likely proposes for some.
 COUNTERS = 24
@@ -49,8 +49,7 @@ def bystander(server: Server) -> Iterator[Callable[[], Latencies]]:
 
 
 def increment(server: Server, parent: Connection) -> None:
-    redis = Redis(server)
-    redis([b"SELECT", b"1"])
+    redis = Redis(server, REGISTERS)
     latencies = Latencies()
     for number in itertools.cycle(range(COUNTERS)):
         began = time.monotonic()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from helpers.bystander import Latencies, bystander
 from helpers.huge_workload import KEY_COMMANDS, LONG_COMMANDS, POINT_STEPS, REMOVALS, Workload, split
-from helpers.servers import MIB, Redis, Server, header, row
+from helpers.servers import MIB, REGISTERS, Redis, Server, header, row
 
 # The caches are small and soon full, so subtracting their limits hides little other memory.
 RECORD_CACHE_MIB = 64
@@ -48,9 +48,8 @@ class Run:
         self.programs = programs
         self.workload = workload
         self.take_latencies = take_latencies
-        self.redis = Redis(servers[0])
+        self.redis = Redis(servers[0], REGISTERS)
         self.redis.socket.settimeout(REPLY_SECONDS_MAX)
-        self.redis([b"SELECT", b"1"])
         # The first step measures the usual latency.
         self.steps: list[Step] = []
         self.errors: dict[str, str] = {}

@@ -19,7 +19,7 @@ from helpers.moves import Moves, Shape, client, seconds_of, settle, wait_until
 from helpers.servers import MIB, Redis, Server, cluster, cpu_seconds, header, row
 
 VALUE_LEN = 1_000
-LARGE = Shape(16, VALUE_LEN, "bundle_keys")
+LARGE = Shape(0, VALUE_LEN, "bundle_keys")
 SMALL_DATABASE = 17
 SMALL_KEYS = 100_000
 FILL_BATCH = 2_000

@@ -18,11 +18,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from helpers.servers import MIB, Redis, Server
+from helpers.servers import MIB, QUORUM_KEYS, REGISTERS, Redis, Server
 
 LONG_VALUE = os.urandom(8 * MIB)
 LONG_KEYS = [b"long:%d" % number for number in range(8)]
-DATABASES = (0, 1, 16)
+DATABASES = (QUORUM_KEYS, REGISTERS, 16)
 ELEMENTS = 300_000
 ELEMENT_LEN = 400
 JOBS = 300_000
@@ -50,10 +50,9 @@ class Target(NamedTuple):
     # Starts a stopped server again, in its cgroup.
     start: Callable[[Server], None]
 
-    def connect(self, database: int = 0) -> Redis:
-        redis = Redis(self.servers[0])
+    def connect(self, database: int = QUORUM_KEYS) -> Redis:
+        redis = Redis(self.servers[0], database)
         redis.socket.settimeout(PATIENCE_S)
-        require(redis, [b"SELECT", b"%d" % database])
         return redis
 
     def client(self, *arguments: str) -> None:
@@ -115,7 +114,7 @@ def prepare(target: Target) -> int:
     """long strings and large collections are written"""
     for database in DATABASES:
         require(target.connect(database), *([b"SET", key, LONG_VALUE] for key in LONG_KEYS))
-    register = target.connect(1)
+    register = target.connect(REGISTERS)
     bundle = target.connect(17)
     for start in range(0, ELEMENTS, 1_000):
         names = [b"%06d" % number for number in range(start, start + 1_000)]
@@ -150,12 +149,12 @@ def long_replies(target: Target) -> int:
     """24 clients read, search and copy collections of 120 MB"""
     scattered = [b"%06d" % number for number in range(0, ELEMENTS, 15)]
     commands = [
-        (0, [b"MGET", *LONG_KEYS]),
+        (QUORUM_KEYS, [b"MGET", *LONG_KEYS]),
         (16, [b"MGET", *LONG_KEYS]),
-        (1, [b"HGETALL", b"hash"]),
-        (1, [b"HMGET", b"hash", *scattered]),
-        (1, [b"LRANGE", b"list", b"0", b"25000"]),
-        (1, [b"LREM", b"list", b"0", b"absent"]),
+        (REGISTERS, [b"HGETALL", b"hash"]),
+        (REGISTERS, [b"HMGET", b"hash", *scattered]),
+        (REGISTERS, [b"LRANGE", b"list", b"0", b"25000"]),
+        (REGISTERS, [b"LREM", b"list", b"0", b"absent"]),
         (17, [b"SUNIONSTORE", b"copy", b"set"]),
         (17, [b"SORT", b"set", b"ALPHA", b"LIMIT", b"0", b"1"]),
     ]
@@ -172,7 +171,7 @@ def scripts(target: Target) -> int:
 
     def work(number: int) -> int:
         script = GREEDY if number % 4 == 0 else HOG
-        return refusals(target.connect(1), [b"EVAL", script, b"1", LONG_KEYS[number // 4]])
+        return refusals(target.connect(REGISTERS), [b"EVAL", script, b"1", LONG_KEYS[number // 4]])
 
     return at_once(32, work)
 
@@ -191,7 +190,8 @@ def waiting_clients(target: Target) -> int:
         for number in range(450):
             connection = stack.enter_context(socket.create_connection(("127.0.0.1", target.servers[0].redis)))
             queues = b" ".join(b"queue:%d:%d" % (number, queue) for queue in range(20))
-            request = b"SUBSCRIBE news:%d" % number if number < 50 else b"SELECT 1\r\nBLPOP %s 0" % queues
+            pop = b"SELECT %d\r\nBLPOP %s 0" % (REGISTERS, queues)
+            request = b"SUBSCRIBE news:%d" % number if number < 50 else pop
             connection.sendall(request + b"\r\n")
         redis = Redis(target.servers[-1])
         message = LONG_VALUE[:MIB]
@@ -261,7 +261,7 @@ def expired_pages(target: Target) -> int:
     """800 registers of 900 kB expire at one moment"""
     server = target.servers[0]
     registers = server.metric("registers")
-    redis = write_pages(target, 2)
+    redis = write_pages(target, REGISTERS + 1)
     moment = b"%d" % (time.time() + EXPIRY_S)
     for number in range(PAGES):
         require(redis, [b"EXPIREAT", b"page:%d" % number, moment])
@@ -271,7 +271,7 @@ def expired_pages(target: Target) -> int:
 
 def flushed_pages(target: Target) -> int:
     """`FLUSHDB` deletes as many registers, and then as many quorum keys"""
-    for database in (3, 0):
+    for database in (REGISTERS + 2, QUORUM_KEYS):
         require(write_pages(target, database), [b"FLUSHDB"])
     return 0
 

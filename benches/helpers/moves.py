@@ -16,7 +16,7 @@ from typing import Any
 
 from helpers.probe import Probe, Probed
 from helpers.redis_peers import kvrocks_cluster, running
-from helpers.servers import MIB, Redis, Server, cluster, cpu_seconds, header, row
+from helpers.servers import MIB, QUORUM_KEYS, REGISTERS, Redis, Server, cluster, cpu_seconds, header, row
 
 SHORT_LEN = 100
 CONNECTIONS = 8
@@ -35,11 +35,11 @@ class Shape:
 
 
 SHAPES = {
-    "keys": Shape(0, SHORT_LEN, "keys"),
-    "registers": Shape(1, SHORT_LEN, "registers"),
-    "medium-keys": Shape(0, 1_000, "keys"),
-    "long-keys": Shape(0, 10_000, "keys"),
-    "long-registers": Shape(1, 10_000, "registers"),
+    "keys": Shape(QUORUM_KEYS, SHORT_LEN, "keys"),
+    "registers": Shape(REGISTERS, SHORT_LEN, "registers"),
+    "medium-keys": Shape(QUORUM_KEYS, 1_000, "keys"),
+    "long-keys": Shape(QUORUM_KEYS, 10_000, "keys"),
+    "long-registers": Shape(REGISTERS, 10_000, "registers"),
 }
 
 
@@ -74,8 +74,7 @@ def fill(server: Server, database: int, keys: int, value_len: int) -> None:
     """Gives each key a random value of its own, which no compression shortens. None begins like an error."""
 
     def write(connection: int) -> None:
-        redis = Redis(server)
-        redis([b"SELECT", b"%d" % database])
+        redis = Redis(server, database)
         values = random.Random(connection)
         share = range(connection, keys, CONNECTIONS)
         at_once = PIPELINE_LEN // value_len

@@ -31,7 +31,7 @@ class Probe:
 
     server: Server
     keys: int
-    database: int = 0
+    database: int
     failed: int = 0
     is_running: bool = False
 
@@ -49,8 +49,7 @@ class Probe:
 
     def p99_ms(self, command: bytes) -> float:
         """A latency counts from the moment at which its request was due."""
-        redis = Redis(self.server)
-        redis([b"SELECT", b"%d" % self.database])
+        redis = Redis(self.server, self.database)
         latencies: list[float] = []
         due = time.monotonic()
         while self.is_running or len(latencies) < 100:

@@ -16,7 +16,8 @@ START_SECONDS_MAX = 60
 def real_redis(directory: Path, port: int | None = None) -> Iterator[Server]:
     server = Server(directory)
     server.redis = port or server.redis
-    options = f"--port {server.redis} --bind 127.0.0.1 --databases 32 --appendonly yes --appendfsync always".split()
+    # It gets enough databases to take the numbers of DKVS.
+    options = f"--port {server.redis} --bind 127.0.0.1 --databases 128 --appendonly yes --appendfsync always".split()
     with running(server, ["redis-server", *options, "--save", ""], b"role:master"):
         yield server
 

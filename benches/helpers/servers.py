@@ -14,6 +14,9 @@ from pathlib import Path
 
 MIB = 1 << 20
 ROOT = Path(__file__).resolve().parents[2]
+# Redis databases that are not bundles.
+QUORUM_KEYS = 100
+REGISTERS = 101
 # Tests run a benchmark too, and their own servers may be down for a while, on ports below these.
 UNUSED_PORTS = random.sample(range(30_000, 32_768), 2_768)
 
@@ -122,10 +125,12 @@ def cpu_seconds(servers: list[Server], work: Callable[[], object]) -> float:
 class Redis:
     """A connection to a Redis front end."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, database: int = 0) -> None:
         self.socket = socket.create_connection((server.front_host, server.redis), timeout=60)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.replies = self.socket.makefile("rb")
+        if database and (replies := self([b"SELECT", b"%d" % database])) != [b"+OK"]:
+            raise ConnectionError(f"SELECT {database} has failed: {replies}")
 
     def __call__(self, *commands: list[bytes]) -> list[bytes | None]:
         """Sends a pipeline. A reply is a value, None, or a whole line such as +OK."""

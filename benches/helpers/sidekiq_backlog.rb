@@ -9,7 +9,7 @@ jobs, log, *ports = ARGV
 Redis.silence_deprecations = true
 Sidekiq.logger = Sidekiq::Logger.new($stderr, level: :error)
 sentinels = ports.map { |port| { host: "127.0.0.1", port: port.to_i } }
-Sidekiq.redis = { url: "redis://mymaster/16", sentinels: sentinels, timeout: 30, reconnect_attempts: 20,
+Sidekiq.redis = { url: "redis://mymaster", sentinels: sentinels, timeout: 30, reconnect_attempts: 20,
                   reconnect_delay: 0.1, reconnect_delay_max: 0.5, size: 30 }
 Sidekiq.options[:poll_interval_average] = 1
 LOG = File.open(log, "a").tap { |file| file.sync = true }

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from .servers import Redis, Server
+from .servers import QUORUM_KEYS, Redis, Server
 from .wide_area import Link
 
 ROUND_TRIP_S = 0.08
@@ -47,7 +47,7 @@ class Cluster:
     def connect(self, side: int, number: int = 0) -> Redis:
         with self.link.sites[side].inside():
             self.sides[side][number].wait_until_ready()
-            return Redis(self.sides[side][number])
+            return Redis(self.sides[side][number], QUORUM_KEYS)
 
     def command(self, *words: str) -> str:
         first = self.sides[0][0]

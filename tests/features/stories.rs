@@ -113,6 +113,7 @@ mod quorums {
 mod redis {
     mod barriers_stories;
     mod neighbors_stories;
+    mod numbering_stories;
     mod options_stories;
     mod read_cache_stories;
     mod resends_stories;

@@ -40,7 +40,7 @@ pub(crate) struct Tally {
     elapsed: Duration,
 }
 
-/// Spreads the connections evenly over `servers`, in database 1. `request` gets the numbers of the connection
+/// Spreads the connections evenly over `servers`, in [`ATOMIC_DB`]. `request` gets the numbers of the connection
 /// and of its call. The reply must be an integer, `OK`, a string of one line, or an array of those.
 pub(crate) fn run(
     servers: &[SocketAddrV4],

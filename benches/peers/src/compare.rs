@@ -8,7 +8,9 @@ use crate::echo::Echo;
 use crate::etcd::Etcd;
 use crate::garage::Garage;
 use crate::installed::Installed;
-use crate::load::{ATOMIC_DB, BUNDLE_DB, Client, Data, Durability, Load, Mix, Op, SharedKeys, Value};
+use crate::load::{
+    ATOMIC_DB, BUNDLE_DB, Client, Data, Durability, Load, Mix, Op, QUORUM_DB, SharedKeys, Value,
+};
 use crate::name::Name;
 use crate::ranges;
 use crate::redis::{Flavor, Redis};
@@ -149,7 +151,7 @@ impl Comparison {
             Self::Pipelines => return vec![Trial::redis_benchmark(Data::SHORT, &[16]), Trial::pairs()],
             // The puts come first: syncs are slow for some seconds after the large partitions are removed.
             Self::Items => return vec![Trial::item_puts(), Trial::ranges()],
-            Self::Large => return vec![Trial::large(0)],
+            Self::Large => return vec![Trial::large(QUORUM_DB)],
             Self::LargeAtomic => return vec![Trial::large(ATOMIC_DB)],
             Self::Native => {
                 let loads = [Op::Get, Op::Put].map(|op| native(op, &[64, 1])).concat();
@@ -217,7 +219,7 @@ impl Trial {
     fn shared(mix: Mix) -> Self {
         let op =
             if matches!(mix, Mix::Sets | Mix::HashSets | Mix::SetsOnTwoDisks) { Op::Put } else { Op::Get };
-        let dbs: &[u8] = if mix.has_hashes() { &[ATOMIC_DB] } else { &[0, ATOMIC_DB, BUNDLE_DB] };
+        let dbs: &[u8] = if mix.has_hashes() { &[ATOMIC_DB] } else { &[QUORUM_DB, ATOMIC_DB, BUNDLE_DB] };
         let both = |&db| {
             [1, 16].map(|pipeline| Load { op, client: Client::Shared(SharedKeys { mix, db, pipeline }) })
         };
@@ -226,7 +228,8 @@ impl Trial {
     }
 
     fn pairs() -> Self {
-        let loads = [0, ATOMIC_DB].map(|db| Load { op: Op::Put, client: Client::Pairs { db } }).to_vec();
+        let loads =
+            [QUORUM_DB, ATOMIC_DB].map(|db| Load { op: Op::Put, client: Client::Pairs { db } }).to_vec();
         Self { systems: REDIS_SERVERS, durability: Durability::Fsync, data: Data::SHORT, loads }
     }
 

@@ -20,8 +20,12 @@ pub(crate) const PAIRS_PIPELINE: usize = 16;
 /// The connections of redis-benchmark, by its default.
 pub(crate) const REDIS_CLIENTS: usize = 50;
 
-/// The Redis database and the register namespace of all loads on registers.
-pub(crate) const ATOMIC_DB: u8 = 1;
+/// The Redis database of all loads on quorum keys.
+pub(crate) const QUORUM_DB: u8 = 100;
+
+/// The namespace of all loads on registers, and its Redis database.
+pub(crate) const NAMESPACE: u8 = 1;
+pub(crate) const ATOMIC_DB: u8 = QUORUM_DB + NAMESPACE;
 
 /// The Redis database of all loads on a bundle.
 pub(crate) const BUNDLE_DB: u8 = 16;

@@ -9,7 +9,7 @@ use crate::callers::{self, Pipeline};
 use crate::load::{ATOMIC_DB, Data, PAIRS_PIPELINE, REDIS_CLIENTS, Sample};
 use crate::resp::{command, get, set};
 
-/// `INCR` and `EXPIRE` in database 1, and else `SET` and `GET`. Each command counts as an operation.
+/// `INCR` and `EXPIRE` in [`ATOMIC_DB`], and else `SET` and `GET`. Each command counts as an operation.
 pub(crate) fn run(db: u8, server: SocketAddrV4, data: Data, time: Duration) -> Result<Sample> {
     let value = vec![b'v'; data.value_len];
     let pair = move || {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::load::{Data, Op, REDIS_CLIENTS, Sample};
+use crate::load::{Data, Op, QUORUM_DB, REDIS_CLIENTS, Sample};
 use crate::process::output;
 use crate::resp::{self, Connection};
 
@@ -36,7 +36,7 @@ impl RedisBenchmark {
     pub(crate) fn fill(&self) -> Result<()> {
         // With one key, redis-benchmark must write the key that we call the first.
         Self::new(self.server, Data { keys: 1, ..self.data }).once(Op::Put, 1, 1, Duration::ZERO)?;
-        let first = Connection::open(self.server)?.string(&[b"GET", Data::key(0).as_bytes()]);
+        let first = Connection::open_in(QUORUM_DB, self.server)?.string(&[b"GET", Data::key(0).as_bytes()]);
         let first = first.context("redis-benchmark does not write the expected keys")?;
         ensure!(first.len() == self.data.value_len, "redis-benchmark writes {} bytes", first.len());
         resp::fill(self.server, self.data)
@@ -58,8 +58,10 @@ impl RedisBenchmark {
     }
 
     fn once(&self, op: Op, pipeline: usize, requests: u64, time: Duration) -> Result<Sample> {
+        let db = Connection::open(self.server)?.select(QUORUM_DB)?;
         let mut command = Command::new(PROGRAM);
         command.args(["-h", &self.server.ip().to_string(), "-p", &self.server.port().to_string()]);
+        command.args(["--dbnum", &db.to_string()]);
         command.args(["-c", &REDIS_CLIENTS.to_string(), "-P", &pipeline.to_string()]);
         command.args(["-r", &self.data.keys.to_string(), "-d", &self.data.value_len.to_string()]);
         command.args(["-n", &requests.to_string(), "-t", if op == Op::Get { "get" } else { "set" }, "--csv"]);

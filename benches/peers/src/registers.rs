@@ -9,7 +9,7 @@ use dkvs::register::LockGuard;
 use dkvs::{Client, ClientConfig};
 
 use crate::generator::{self, Keys, Store, block_on};
-use crate::load::{ATOMIC_DB, Data, Op, Sample};
+use crate::load::{Data, NAMESPACE, Op, Sample};
 use crate::process::WAIT_TIME_MAX;
 use crate::waiting::{self, Contender, new_key};
 
@@ -53,8 +53,8 @@ impl Registers {
         block_on(time, async {
             let (writer, watcher, key) = (self.connect().await?, self.connect().await?, new_key());
             if is_register {
-                let mut states = watcher.register(ATOMIC_DB, key.clone()).watch();
-                let register = writer.register(ATOMIC_DB, key);
+                let mut states = watcher.register(NAMESPACE, key.clone()).watch();
+                let register = writer.register(NAMESPACE, key);
                 let next = async || {
                     Ok(states
                         .next()
@@ -85,7 +85,7 @@ impl Contender for Client {
     type Guard = LockGuard;
 
     async fn lock(&self, name: &str) -> Result<LockGuard> {
-        Ok(self.register(ATOMIC_DB, name.to_owned()).lock().await?)
+        Ok(self.register(NAMESPACE, name.to_owned()).lock().await?)
     }
 
     async fn unlock(&self, guard: LockGuard) -> Result<()> {
@@ -96,13 +96,13 @@ impl Contender for Client {
 impl Store for Connected {
     async fn get(&self, number: u32) -> Result<()> {
         let key = Data::key(number);
-        let found = self.client.register(ATOMIC_DB, key.clone()).get().await?;
+        let found = self.client.register(NAMESPACE, key.clone()).get().await?;
         ensure!(found.is_some_and(|found| found.value == self.value), "DKVS has a wrong value for {key}");
         Ok(())
     }
 
     async fn put(&self, number: u32) -> Result<()> {
-        self.client.register(ATOMIC_DB, Data::key(number)).set(self.value.clone()).await?;
+        self.client.register(NAMESPACE, Data::key(number)).set(self.value.clone()).await?;
         Ok(())
     }
 }

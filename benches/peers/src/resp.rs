@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::JoinSet;
 
-use crate::load::{Data, Op, Sample};
+use crate::load::{Data, Op, QUORUM_DB, Sample};
 use crate::process::WAIT_TIME_MAX;
 use crate::signals;
 
@@ -39,9 +39,9 @@ pub(crate) struct Traffic {
     pub(crate) waits_for_replica: bool,
 }
 
-/// Writes every key.
+/// Writes every key of [`QUORUM_DB`].
 pub(crate) fn fill(server: SocketAddrV4, data: Data) -> Result<()> {
-    fill_in(0, server, data, &data.value())
+    fill_in(QUORUM_DB, server, data, &data.value())
 }
 
 /// Writes `value` to every key of a database.
@@ -93,8 +93,19 @@ impl Connection {
 
     pub(crate) fn open_in(db: u8, server: SocketAddrV4) -> Result<Self> {
         let mut connection = Self::open(server)?;
-        connection.ok(&[b"SELECT", db.to_string().as_bytes()])?;
+        connection.select(db)?;
         Ok(connection)
+    }
+
+    /// Selects a database, and returns its number at this server. Redis and Valkey have none from 100 on, and get the
+    /// numbers from 0 on instead. So does a baseline of DKVS 0.5.0, which has the same kinds of keys there.
+    pub(crate) fn select(&mut self, db: u8) -> Result<u8> {
+        match self.ok(&[b"SELECT", db.to_string().as_bytes()]) {
+            Err(error) if db >= QUORUM_DB && error.to_string().contains("out of range") => {
+                self.select(db - QUORUM_DB)
+            }
+            selected => selected.map(|()| db),
+        }
     }
 
     /// Hands the connection to the current runtime.
@@ -132,9 +143,7 @@ impl Traffic {
         runtime.block_on(async {
             let mut streams = Vec::new();
             for _ in 0..self.connections {
-                let stream = tokio::net::TcpStream::connect(server).await?;
-                stream.set_nodelay(true)?;
-                streams.push(stream);
+                streams.push(Connection::open_in(QUORUM_DB, server)?.into_async()?);
             }
             let start = Instant::now();
             let mut connections = JoinSet::new();

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::callers::{self, Pipeline};
 use crate::large::{value, zipfian};
-use crate::load::{ATOMIC_DB, BUNDLE_DB, Data, HASHES, Mix, REDIS_CLIENTS, Sample, SharedKeys};
+use crate::load::{ATOMIC_DB, BUNDLE_DB, Data, HASHES, Mix, QUORUM_DB, REDIS_CLIENTS, Sample, SharedKeys};
 use crate::resp::{Connection, command};
 use crate::signals;
 
@@ -38,7 +38,7 @@ pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result
             }
         }
     } else {
-        for db in [0, ATOMIC_DB, BUNDLE_DB] {
+        for db in [QUORUM_DB, ATOMIC_DB, BUNDLE_DB] {
             let mut connection = Connection::open_in(db, server)?;
             for batch in batches.clone() {
                 signals::check()?;

@@ -51,7 +51,7 @@ export class Client extends QuorumKeys {
     return new MergingKey(this.#servers, escaped(key), { scope: this.#scope, ...given });
   }
 
-  /** The register with this name. Redis clients see it in the same database. */
+  /** The register with this name in the namespace `db`. Redis clients see namespace 1 as database 101. */
   register(key: Data, options: { db?: number } = {}, ...surplus: []): Register {
     refuseSurplus(surplus);
     const { db = 1 } = checkedOptions(options, ['db'], TypeError);

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use dkvs::ClientConfig;
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_net::EndpointConfig;
 use dkvs_proto::limits::DATAGRAM_LEN_MIN;
 use dkvs_storage::Durability;
@@ -193,6 +194,8 @@ pub struct Plan {
     pub merging: Option<MergingPlan>,
     /// The registers.
     pub registers: RegisterPlan,
+    /// The numbering of the Redis databases. The plan names a database by its stored number.
+    pub numbering: Numbering,
     /// The Redis front ends and their clients.
     pub redis: RedisPlan,
     /// The caches of reads.
@@ -342,6 +345,7 @@ impl Plan {
             keys,
             merging: None,
             registers: RegisterPlan::default(),
+            numbering: numbering(&mut seed::random(seed, "numbering", 0)),
             redis: RedisPlan::default(),
             read_cache: ReadCachePlan::of(seed, wishes.cache),
             mix: mix(random),
@@ -579,6 +583,10 @@ impl Plan {
     pub fn redis_workers(&self) -> usize {
         usize::from(self.client_hosts * self.redis.connections_per_host)
     }
+}
+
+fn numbering(random: &mut StdRng) -> Numbering {
+    if random.random_bool(0.2) { Numbering::Old(Db0::Quorum) } else { Numbering::Bundles }
 }
 
 /// Short datagrams send more over TCP, and short queues lose more on this side.

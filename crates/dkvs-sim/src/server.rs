@@ -101,6 +101,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
         let (ring, addresses) = ring_for(&shared, me)?;
         let position = ring.servers().position(&shared.ring.servers()[me].name).ok_or("not on its ring")?;
         let mut config = ServerConfig::new(ring, position, addresses, clock, seed)?;
+        config.numbering = shared.plan.numbering;
         config.durability = shared.plan.durability;
         config.endpoint = shared.plan.server_endpoint();
         config.disk_free_bytes_min = DISK_FREE_BYTES_MIN;

@@ -20,7 +20,7 @@ keySecret: dkvs-key
 # private network protects them, and settings has `tls: off`.
 tlsSecret: ""
 
-# Further settings from `dkvs-server settings`, such as `redis_db0: bundle` or `revoked: [shop]`.
+# Further settings from `dkvs-server settings`, such as `redis_flush: false` or `revoked: [shop]`.
 settings: {}
 
 storage:

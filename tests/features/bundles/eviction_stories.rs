@@ -7,7 +7,7 @@ use std::time::Duration;
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::PageLimits;
 use dkvs_core::eviction::{Cache, Eviction};
-use dkvs_core::membership::features::Db0;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_metrics::{Source, Value};
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -296,18 +296,24 @@ fn database_0_is_a_cache_where_it_is_a_bundle() {
     fn only_db0() -> Eviction {
         Eviction { caches: vec![Cache::Database(0)], bytes_max: BUDGET }
     }
-    let settings = |config: &mut ServerConfig| {
+    fn old(config: &mut ServerConfig) {
         config.eviction = only_db0();
-        config.redis_db0 = Some(Db0::Bundle);
-    };
-    play_with(layout(3, "ABC"), settings, async |stage| {
-        sleep(A_WHILE).await;
-        let mut cache = Redis::at(stage, 'A', only_db0(), PageLimits::default()).await;
-        fill(&mut cache, 0..200).await;
-        sleep(A_WHILE).await;
-        assert_are_first(&present(&mut select(&cache, 16).await).await, 93..96);
-        assert_eq!(figure(&mut cache, "maxmemory").await, BUDGET);
-    });
+        config.numbering = Numbering::Old(Db0::Bundle);
+    }
+    fn new(config: &mut ServerConfig) {
+        config.eviction = only_db0();
+        config.numbering = Numbering::Bundles;
+    }
+    for (settings, same_keys) in [(old as fn(&mut ServerConfig), 16), (new, 0)] {
+        play_with(layout(3, "ABC"), settings, async |stage| {
+            sleep(A_WHILE).await;
+            let mut cache = Redis::at(stage, 'A', only_db0(), PageLimits::default()).await;
+            fill(&mut cache, 0..200).await;
+            sleep(A_WHILE).await;
+            assert_are_first(&present(&mut select(&cache, same_keys).await).await, 93..96);
+            assert_eq!(figure(&mut cache, "maxmemory").await, BUDGET);
+        });
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use dkvs::{Client, ClientConfig, ServerName, WallMs};
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_core::eviction::Eviction;
+use dkvs_core::membership::view::Layout;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_driver::register::PageMemory;
@@ -21,7 +22,7 @@ use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 
 use crate::helpers::register_stage::wall_ms;
-use crate::helpers::stage::{CALLER, CLIENT, Stage, address, index, name};
+use crate::helpers::stage::{CALLER, CLIENT, NUMBERING, Stage, address, index, name};
 
 const REPLY_LEN_MAX: usize = 1 << 16;
 const PAGE_CACHE_LEN: usize = 1 << 20;
@@ -80,8 +81,8 @@ impl Redis {
     }
 
     pub(crate) async fn with_reply_bytes_max(client: &Client, reply_bytes_max: usize) -> Self {
-        Self::with_config(client, StoryMachine::default(), Config { reply_bytes_max, ..Config::default() })
-            .await
+        let config = Config { reply_bytes_max, numbering: NUMBERING, ..Config::default() };
+        Self::with_config(client, StoryMachine::default(), config).await
     }
 
     /// The front end in the process of a server. Its client has the letter in lower case.
@@ -98,20 +99,30 @@ impl Redis {
         Self::in_process(stage, server, machine, Config { inbox, ..Config::default() }).await
     }
 
+    /// Like [`Self::at`], for a server with this `servers.txt`. It starts even if no server tells it a view.
+    pub(crate) async fn with_list(stage: &Stage, server: char, list: Layout) -> Self {
+        let client = stage.client_with_list(server.to_ascii_lowercase(), list, ClientConfig::default());
+        let config = link(stage, server, &client, Config::default()).await;
+        Self::serve(&client, StoryMachine::default(), config)
+    }
+
     async fn in_process(stage: &Stage, server: char, machine: StoryMachine, config: Config) -> Self {
         let client = stage.client_at(server.to_ascii_lowercase(), ClientConfig::default());
-        client.driver().set_wall_clock(Arc::new(wall_ms));
-        client.driver().link_locally(vec![(name(server), stage.server(server).local())]).await;
-        config.inbox.watch(vec![stage.server(server).metrics()]);
+        let config = link(stage, server, &client, config).await;
         Self::with_config(&client, machine, config).await
     }
 
     async fn on(client: &Client, machine: StoryMachine) -> Self {
-        Self::with_config(client, machine, Config { flush: Some(true), ..Config::default() }).await
+        let config = Config { flush: Some(true), numbering: NUMBERING, ..Config::default() };
+        Self::with_config(client, machine, config).await
     }
 
-    async fn with_config(client: &Client, machine: StoryMachine, mut config: Config) -> Self {
+    async fn with_config(client: &Client, machine: StoryMachine, config: Config) -> Self {
         client.refresh().await.unwrap();
+        Self::serve(client, machine, config)
+    }
+
+    fn serve(client: &Client, machine: StoryMachine, mut config: Config) -> Self {
         let (listener, mut accepted) = unbounded_channel();
         let connections = stream::poll_fn(move |cx| accepted.poll_recv(cx))
             .map(|theirs| Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER))))
@@ -164,6 +175,14 @@ impl Redis {
         }
         replies
     }
+}
+
+/// Ties the client and the settings of a front end to the server in whose process it runs.
+async fn link(stage: &Stage, server: char, client: &Client, config: Config) -> Config {
+    client.driver().set_wall_clock(Arc::new(wall_ms));
+    client.driver().link_locally(vec![(name(server), stage.server(server).local())]).await;
+    config.inbox.watch(vec![stage.server(server).metrics()]);
+    Config { numbering: stage.own_numbering(server), ..config }
 }
 
 /// Lets a server pass the requests of other front ends to its own, once it has one.

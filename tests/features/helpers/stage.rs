@@ -12,6 +12,7 @@ use dkvs::{Client, ClientConfig};
 use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::record::{OpId, Record};
 use dkvs_core::membership::view::{Layout, View};
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
@@ -42,6 +43,9 @@ pub(crate) const LONG: Duration = Duration::from_secs(30);
 pub(crate) const CLIENT: char = 'Y';
 pub(crate) const CALLER: char = 'Z';
 
+/// The numbering of a story whose settings name none: database 0 has quorum keys, and 1 to 15 have registers.
+pub(crate) const NUMBERING: Numbering = Numbering::Old(Db0::Quorum);
+
 type Running = Rc<Server>;
 
 pub(crate) struct Stage {
@@ -50,6 +54,8 @@ pub(crate) struct Stage {
     settings: fn(&mut ServerConfig),
     disks: RefCell<BTreeMap<char, Arc<TestDisk>>>,
     servers: RefCell<BTreeMap<char, Running>>,
+    /// What each server has been told about the numbering of its data.
+    numberings: RefCell<BTreeMap<char, Numbering>>,
     caller: Endpoint,
     /// Each start and each put needs a number of its own.
     number: Cell<u64>,
@@ -65,8 +71,8 @@ pub(crate) fn play_with(first: Layout, settings: fn(&mut ServerConfig), story: i
     LocalSet::new().block_on(&runtime, async {
         let network = Arc::<Network>::default();
         let caller = Endpoint::start(network.port(address(CALLER)), endpoint(), 0);
-        let (disks, servers, number) = Default::default();
-        let stage = Stage { network, first, settings, disks, servers, caller, number };
+        let (disks, servers, numberings, number) = Default::default();
+        let stage = Stage { network, first, settings, disks, servers, numberings, caller, number };
         for server in 'A'..='D' {
             stage.start(server, None).await;
         }
@@ -99,7 +105,9 @@ impl Stage {
         (config.quorum, config.endpoint) = (quorum, endpoint());
         (config.timeout_max, config.reap_interval) = (Duration::from_secs(2), Duration::from_secs(2));
         config.is_original = true;
+        config.numbering = NUMBERING;
         (self.settings)(&mut config);
+        self.numberings.borrow_mut().insert(server, config.numbering);
         let (port, disk) = (self.network.port(address(server)), Arc::new(disk));
         let running = Server::start(port, disk.clone(), start, Vec::new(), config).await.unwrap();
         self.disks.borrow_mut().insert(server, disk);
@@ -122,6 +130,11 @@ impl Stage {
 
     pub(crate) fn disk(&self, server: char) -> Arc<TestDisk> {
         self.disks.borrow()[&server].clone()
+    }
+
+    /// The numbering in a server's settings, which need not be the cluster's.
+    pub(crate) fn own_numbering(&self, server: char) -> Numbering {
+        self.numberings.borrow()[&server]
     }
 
     pub(crate) fn link(&self, one: char, others: &str, link: Link) {
@@ -154,7 +167,12 @@ impl Stage {
 
     /// A client with links of its own.
     pub(crate) fn client_at(&self, letter: char, config: ClientConfig) -> Client {
-        let ring = Ring::of_layout(self.first.clone());
+        self.client_with_list(letter, self.first.clone(), config)
+    }
+
+    /// `list` is the client's `servers.txt`.
+    pub(crate) fn client_with_list(&self, letter: char, list: Layout, config: ClientConfig) -> Client {
+        let ring = Ring::of_layout(list);
         let (port, addresses, quorum) = (self.network.port(address(letter)), addresses(&ring), quorum(&ring));
         let config = ClientConfig { endpoint: endpoint(), seed: Some(self.number()), ..config };
         Client::with_socket(port, ring, addresses, Some(quorum), config).unwrap()

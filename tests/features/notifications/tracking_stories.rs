@@ -7,7 +7,8 @@ use dkvs::ClientConfig;
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::PageLimits;
 use dkvs_core::eviction::Eviction;
-use dkvs_core::membership::features::Db0;
+use dkvs_core::numbering::{Db0, Numbering};
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
@@ -201,7 +202,7 @@ fn outside_a_bundle_a_key_is_cached_for_a_tenth_of_a_second_and_never_with_a_red
         assert!(gone.contains("does not exist"), "{gone}");
         let own = redis.ask("CLIENT ID").await;
         let refused = talk(&mut redis, &format!("CLIENT TRACKING ON REDIRECT {}; GET a", &own[1..])).await;
-        assert!(refused.contains("use database 16"), "{refused}");
+        assert!(refused.contains(USE_BUNDLE), "{refused}");
     });
 }
 
@@ -276,7 +277,7 @@ fn the_keys_of_a_connection_leave_the_table_with_it() {
 
 #[test]
 fn a_bundle_with_two_names_shows_its_flags_only_under_the_name_that_its_channels_have() {
-    let settings = |config: &mut ServerConfig| config.redis_db0 = Some(Db0::Bundle);
+    let settings = |config: &mut ServerConfig| config.numbering = Numbering::Old(Db0::Bundle);
     play_with(layout(3, "ABC"), settings, async |stage| {
         sleep(LONG).await;
         let mut redis = Redis::at(stage, 'A', Eviction::default(), PageLimits::default()).await;

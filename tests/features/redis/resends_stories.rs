@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::StepLimits;
-use dkvs_core::membership::features::Db0;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -70,7 +70,7 @@ async fn insist_after(
 /// Plays a story with two front ends that reach each other. Database 0 is a bundle, and scripts take `work_time`.
 fn play_with_two_front_ends(work_time: Duration, story: impl AsyncFnOnce(Redis, Redis)) {
     let settings = |config: &mut ServerConfig| {
-        config.redis_db0 = Some(Db0::Bundle);
+        config.numbering = Numbering::Old(Db0::Bundle);
         give_inbox(config);
     };
     play_with(layout(3, "ABC"), settings, async |stage| {

@@ -10,6 +10,7 @@ use dkvs_core::causal::version::Dot;
 use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::ring::RingId;
@@ -337,6 +338,8 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::DiskCapacity,
         AdminRequest::Memory,
         AdminRequest::EvictionGoal(16),
+        AdminRequest::OldNumbers,
+        AdminRequest::Renumber { epoch, numbering: Numbering::Bundles },
         AdminRequest::Cluster.aware(),
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
         AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
@@ -479,6 +482,8 @@ fn place(request: &Request) -> usize {
             AdminRequest::DiskCapacity => 68,
             AdminRequest::Memory => 76,
             AdminRequest::EvictionGoal(_) => 82,
+            AdminRequest::OldNumbers => 85,
+            AdminRequest::Renumber { .. } => 86,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -549,7 +554,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=84), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=86), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -6,6 +6,7 @@ mod datacenters;
 mod entry_stories;
 mod failure_detector_stories;
 mod last_write;
+mod numbering_tables;
 mod paxos;
 mod placement;
 mod proposer_stories;

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
-use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::membership::paxos::TooLate;
-use dkvs_core::membership::view::{Db0, Features, Layout, View, Wish};
+use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::register::acceptor::{Highest, Promises};
 use dkvs_core::register::proposer::{Rounds, Tally};
 use dkvs_core::register::state::{
@@ -332,49 +331,4 @@ fn a_group_is_the_partitions_with_the_same_owners_in_the_same_order() {
         }
         assert!(groups.contains(&seen.len()), "{}", seen.len());
     }
-}
-
-#[test]
-fn database_0_becomes_a_bundle_and_can_change_back() {
-    let wish = |db0| Wish::from_bits(Wish { protocol: 18, db0: Some(db0) }.bits());
-    assert_eq!(wish(Db0::Bundle).bits(), 0x2012);
-    let bundled = Features(13).granted(wish(Db0::Bundle));
-    assert_eq!((bundled.0, bundled.protocol(), bundled.db0()), (0x8092, 18, Db0::Bundle));
-    assert_eq!(bundled.granted(wish(Db0::Atomic)), Features(0x8012));
-    assert_eq!(bundled.granted(wish(Db0::Quorum)), Features(18));
-}
-
-#[test]
-fn a_bundle_in_database_0_is_a_cache_under_both_its_numbers() {
-    let eviction = Eviction { caches: vec![Cache::Database(0), Cache::Database(2)], bytes_max: 1 };
-    assert_eq!(eviction.resolved(Db0::Bundle), [Cache::Database(16), Cache::Database(2)]);
-    assert_eq!([0, 2, 16, 17].map(|db| eviction.covers(db, Db0::Bundle)), [true, true, true, false]);
-    assert_eq!(eviction.in_effect(Db0::Bundle, Some(Db0::Atomic)), [Cache::Database(2)]);
-    assert_eq!(["31", "32"].map(|text| text.parse().ok()), [Some(Cache::Database(31)), None]);
-}
-
-#[test]
-fn the_mode_of_database_0_needs_registers_and_all_servers() {
-    let wish = |protocol, db0| Wish::from_bits(Wish { protocol, db0 }.bits());
-    let (atomic, quorum) = (Some(Db0::Atomic), Some(Db0::Quorum));
-    let met = View::first(layout(3)).granted(Wish { protocol: 1, db0: None }).unwrap();
-    assert_eq!(met.granted(wish(2, atomic).and(wish(1, atomic))), None);
-    let mut view = met;
-    for (wishes, mode) in [
-        ([atomic, None], Db0::Quorum),
-        ([atomic; 2], Db0::Atomic),
-        ([quorum, atomic], Db0::Atomic),
-        ([None; 2], Db0::Atomic),
-        ([quorum; 2], Db0::Quorum),
-    ] {
-        view = view.granted(wish(2, wishes[0]).and(wish(2, wishes[1]))).unwrap_or(view);
-        assert_eq!((view.features().protocol(), view.features().db0()), (2, mode), "{wishes:?}");
-        assert!(view.is_first_layout() && Ring::of(&view).unwrap().first_id().is_some());
-    }
-    let grown = view.changed(layout(4), &BTreeSet::new(), [].into()).unwrap().finished().unwrap();
-    assert!(
-        !grown.is_first_layout()
-            && !grown.granted(Wish { protocol: 3, db0: None }).unwrap().is_first_layout()
-    );
-    assert_eq!(grown.with_registers_recovered().unwrap().features().recoveries(), 1);
 }

@@ -770,7 +770,7 @@ fn the_vectors_read_back() {
 #[test]
 fn health_states_keep_their_names_and_one_of_a_later_release_is_read() {
     let names: Vec<_> = HealthState::REPORTED.iter().map(|state| state.name()).collect();
-    let released = "ok at_risk key_nearly_full cert_expiring clock_off long_step filling db0_differs tcp_blocked \
+    let released = "ok at_risk key_nearly_full cert_expiring clock_off long_step filling tcp_blocked \
                     vote_withheld no_vote cert_expired disk_full older_copy other_disk other_cluster \
                     empty_disk disk_hangs store_failed left";
     assert_eq!(names.join(" "), released);
@@ -796,8 +796,8 @@ fn every_message_has_a_vector() {
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 26),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 11),
         ("replica_answer", Kind::ReplicaAnswer, "", 19),
-        ("admin_request", Kind::AdminRequest, "", 17),
-        ("admin_answer", Kind::AdminAnswer, "", 18),
+        ("admin_request", Kind::AdminRequest, "", 19),
+        ("admin_answer", Kind::AdminAnswer, "", 19),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

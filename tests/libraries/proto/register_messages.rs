@@ -1,9 +1,10 @@
 //! Random messages and states of registers, of every sort.
 
-use dkvs_core::membership::view::{Db0, DiskId};
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::register::state::{self, CHANGES_MAX, Change, Condition, Stamp, State};
 use dkvs_core::register::{ANSWER_LEN_MAX, Ballot, Kind, Value};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, OldNumbers};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{FrontEndAsk, Published, Topic, TopicKind};
 use dkvs_proto::message::register::{
@@ -193,15 +194,22 @@ fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
         (any::<u32>(), vec(number(), 0..20)).prop_map(|(partitions, databases)| {
             AdminAnswer::RegisterCounts(RegisterCounts { partitions, databases })
         }),
+        any::<[bool; 3]>().prop_map(|[are_offered, are_used, are_caches]| {
+            AdminAnswer::OldNumbers(OldNumbers { are_offered, are_used, are_caches })
+        }),
     ]
 }
 
 pub(crate) fn request() -> impl Strategy<Value = Request> {
+    let old = select(&[Db0::Quorum, Db0::Atomic, Db0::Bundle][..]).prop_map(Numbering::Old);
+    let numbering = prop_oneof![Just(Numbering::Undecided), Just(Numbering::Bundles), old];
     let admin_request = prop_oneof![
         Just(AdminRequest::Registers),
         Just(AdminRequest::RegisterCounts),
         (ring(), bytes()).prop_map(|(ring, name)| AdminRequest::ExplainRegister { ring, name }),
         number().prop_map(|epoch| AdminRequest::RecoverRegisters { epoch }),
+        Just(AdminRequest::OldNumbers),
+        (number(), numbering).prop_map(|(epoch, numbering)| AdminRequest::Renumber { epoch, numbering }),
     ];
     prop_oneof![
         client_request().prop_map(Request::Client).boxed(),

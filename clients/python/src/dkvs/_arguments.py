@@ -93,7 +93,7 @@ RULES = {
     "r": COUNT,
     "w": COUNT,
     "limit": COUNT,
-    "db": _whole(0, 255, "the number of a database"),
+    "db": _whole(0, 255, "the number of a namespace"),
     "amount": _whole(-(2**63), 2**63 - 1, "a whole number that fits 64 bits"),
     "if_version": VERSION,
     "version": VERSION,

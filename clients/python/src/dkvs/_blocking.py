@@ -85,7 +85,7 @@ class Client(QuorumKeys):
         return MergingKey(self, MergingSteps(self._keys, key, options))
 
     def register(self, key: Data, *, db: int = 1) -> "Register":
-        """The register with this name. Redis clients see it in the same database."""
+        """The register with this name in the namespace `db`. Redis clients see namespace 1 as database 101."""
         return Register(self, RegisterSteps(self._servers, key, db))
 
     @contextmanager

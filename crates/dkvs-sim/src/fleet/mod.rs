@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use dkvs::{Client, ClientConfig};
 use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, Zone};
 use dkvs_net::EndpointConfig;
@@ -40,6 +41,8 @@ const SERVER: u16 = 1;
 const FRONT_END: u16 = 2;
 
 /// A cluster whose servers are numbered from 0, in the order of their list. Redis keys named `merge:…` merge.
+///
+/// It has the old numbering: database 0 has quorum keys, and 1 to 15 have registers.
 pub struct Fleet {
     /// Counts the traffic.
     pub network: Arc<Network>,
@@ -127,6 +130,7 @@ impl Fleet {
         let mut config = ServerConfig {
             endpoint: endpoint.clone(),
             is_original: true,
+            numbering: Numbering::Old(Db0::Quorum),
             front_end: Some(Arc::new(move |ask| inbox.ask(ask))),
             ..ServerConfig::new(
                 ring.clone(),
@@ -138,6 +142,7 @@ impl Fleet {
         };
         (self.tune)(&mut config);
         redis.eviction = config.eviction.clone();
+        redis.numbering = config.numbering;
         let start = if disk.is_some() { Start::Unclean } else { Start::New };
         let (port, disk) = (self.network.port(address(number, SERVER)), Arc::new(disk.unwrap_or_default()));
         let server = Server::start(port, disk.clone(), start, Vec::new(), config).await?;

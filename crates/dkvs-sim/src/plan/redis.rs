@@ -3,12 +3,15 @@
 //! Races between clients need many calls within a fault, and calls cost time. So the clients are nearly idle, except in
 //! two short *rushes*: one in the chaos, and one after it.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_core::eviction::{Cache, Eviction};
-use dkvs_core::register::bundle::BUNDLES;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::LOW_NUMBERS;
 use rand::RngExt;
+use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use super::{KEY_PREFIX, Plan};
@@ -17,8 +20,14 @@ use crate::history::registers::Name;
 use crate::host::Host;
 use crate::seed::{self, pick};
 
-/// The database of Redis clients. The library's clients have others.
+/// The namespace of Redis clients. The library's clients have others.
 pub(crate) const DB: u8 = 2;
+
+/// The bundles that each numbering has. They are stored under their own numbers.
+const COMMON_BUNDLES: Range<u8> = 16..32;
+
+/// Part of the runs with a bundle in which it is one of the databases 0 to 15, if those are bundles.
+const LOW_BUNDLES: f64 = 0.3;
 
 /// Part of the runs with quorum keys that have Redis clients. All runs with registers alone have them.
 const RUNS: f64 = 0.3;
@@ -239,7 +248,7 @@ impl RedisPlan {
     /// One key stays, as a collection or with the usual forms. It shares a bundle of tiny pages with the bank.
     pub(super) fn with_bundle(self, plan: &Plan) -> Self {
         let random = &mut seed::random(plan.seed, "bundle", 0);
-        let db = random.random_range(BUNDLES);
+        let db = draw_bundle(plan, random);
         let mut redis = self.clone().with_collections(plan);
         if random.random_bool(0.6) {
             redis = Self { keys: self.keys, forms: self.forms, shape: self.shape, ..redis };
@@ -254,10 +263,11 @@ impl RedisPlan {
         let evicts = cache.random_bool(EVICTING_BUNDLES) && redis.keys[0].1 != KeyUse::Lock;
         // The bank alone exceeds the first budget, and a small bundle meets its own limit before the last.
         let bytes_max = *pick(&[1, 2 << 10, 1 << 20], cache);
+        let caches = vec![Cache::Database(plan.numbering.number_of_stored(db))];
         Self {
             fills,
             has_caching_client: seed::random(plan.seed, "caching", 0).random_bool(CACHED_BUNDLES),
-            eviction: evicts.then(|| Eviction { caches: vec![Cache::Database(db)], bytes_max }),
+            eviction: evicts.then_some(Eviction { caches, bytes_max }),
             flushes: capacity.random_bool(FLUSHED_BUNDLES),
             keys: vec![(Name { db, ..name(0) }, redis.keys[0].1)],
             bundle: Some(Name::of_bundle(db)),
@@ -272,7 +282,7 @@ impl RedisPlan {
     /// The only key becomes a stream of tiny pages. In half of the runs it lies in a bundle.
     pub(super) fn with_stream(self, plan: &Plan) -> Self {
         let random = &mut seed::random(plan.seed, "stream", 0);
-        let bundle = random.random_bool(0.5).then(|| random.random_range(BUNDLES));
+        let bundle = random.random_bool(0.5).then(|| draw_bundle(plan, random));
         let redis = self.with_collections(plan);
         Self {
             keys: vec![(Name { db: bundle.unwrap_or(DB), ..name(0) }, KeyUse::Stream)],
@@ -301,6 +311,16 @@ impl RedisPlan {
             slow_timekeeper: Some(server),
             ..self
         }
+    }
+}
+
+/// The stored number of a run's bundle.
+fn draw_bundle(plan: &Plan, random: &mut StdRng) -> u8 {
+    let common = random.random_range(COMMON_BUNDLES);
+    let low = &mut seed::random(plan.seed, "low bundle", 0);
+    match plan.numbering.keyspace(low.random_range(LOW_NUMBERS)) {
+        Some(Keyspace::Bundle(db)) if low.random_bool(LOW_BUNDLES) => db,
+        Some(_) | None => common,
     }
 }
 

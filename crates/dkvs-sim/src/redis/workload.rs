@@ -17,7 +17,7 @@ use rand::rngs::StdRng;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{Connection, Words};
+use super::connection::{Connection, Words, words};
 use super::requests::Order;
 use crate::history::SETTLE;
 use crate::history::bank::AWAIT_TIMEOUT;
@@ -69,7 +69,8 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
     let mut worker =
         Worker { shared: shared.clone(), random, front_end, connection: None, locks: BTreeMap::new() };
     let cached = shared.plan.redis.bank().filter(|_| index == 0 && shared.plan.redis.has_caching_client);
-    let caching = cached.map(|bundle| spawn_local(caching::cache_and_listen(shared.clone(), bundle.db)));
+    let cached = cached.map(|bundle| shared.plan.numbering.number_of_stored(bundle.db));
+    let caching = cached.map(|db| spawn_local(caching::cache_and_listen(shared.clone(), db)));
     let mut has_settled = false;
     while worker.think().await {
         if !has_settled && let Some(healed) = shared.recorder.with(|history| history.healed) {
@@ -263,12 +264,16 @@ impl Worker {
         let server = self.front_end;
         let mut connection = self.patiently(Connection::open(self.shared.ips[server])).await?;
         let db = self.shared.plan.redis.bundle.as_ref().map_or(REDIS_DB, |bundle| bundle.db);
-        let select: Words = vec!["SELECT".into(), db.to_string()];
-        connection.send(&[select], |len| len).await?;
+        connection.send(&[self.select(db)], |len| len).await?;
         assert_eq!(self.patiently(connection.read()).await?, Reply::OK, "SELECT needs no server");
         let id = self.shared.recorder.new_redis_number();
         self.shared.trace.note(now(), format_args!("Redis connection {id} goes to server {server}"));
         Ok((connection, id))
+    }
+
+    /// The command that selects the database with this stored number.
+    fn select(&self, db: u8) -> Words {
+        words(&format!("SELECT {}", self.shared.plan.numbering.number_of_stored(db)))
     }
 
     async fn patiently<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

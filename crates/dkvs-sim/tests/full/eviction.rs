@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use dkvs_core::eviction::{Cache, Eviction};
-use dkvs_core::membership::features::Db0;
 use dkvs_sim::fleet::{Fleet, name, run};
 use dkvs_storage::Keyspace;
 use dkvs_testkit::network::Link;
@@ -93,22 +92,6 @@ fn registers_without_a_majority_do_not_hold_up_the_eviction_of_other_keys() -> R
         sleep(3 * A_WHILE).await;
         let kept = fleet.client(0).status(&name(0)).await?.keys;
         assert!((1..5).contains(&kept), "{kept}");
-        Ok(())
-    })
-}
-
-#[test]
-fn a_cache_in_an_atomic_database_0_spares_quorum_keys_while_the_setting_is_rolled_out() -> Result<()> {
-    run(3, async |fleet| {
-        fill(&mut fleet.connect(0), 0..50).await?;
-        fleet.tune = |config| {
-            config.redis_db0 = Some(Db0::Atomic);
-            config.eviction = Eviction { caches: vec![Cache::Database(0)], bytes_max: BUDGET };
-        };
-        let disk = fleet.kill(2).await;
-        fleet.start(2, disk).await?;
-        sleep(A_WHILE).await;
-        assert_eq!(present(&mut fleet.connect(0)).await?.len(), 50);
         Ok(())
     })
 }

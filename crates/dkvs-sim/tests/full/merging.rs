@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_sim::fleet::{Fleet, name, run};
 use dkvs_testkit::network::Link;
 use futures::future::try_join_all;
@@ -30,12 +31,12 @@ fn commands_that_need_agreement_stay_refused_with_their_cure() -> Result<()> {
         let mut redis = fleet.connect(0);
         for command in refused.split("; ") {
             let reply = on_key(&mut redis, 0, command).await?;
-            assert!(reply.contains("URL with /16") && !reply.contains("merge-keys"), "{command}: {reply}");
+            assert!(reply.contains(USE_BUNDLE) && !reply.contains("merge-keys"), "{command}: {reply}");
         }
         let script = r#"EVAL "return redis.call('INCR', KEYS[1])" 1 merge:0"#;
-        assert!(ask(&mut redis, script).await?.contains("URL with /16"));
+        assert!(ask(&mut redis, script).await?.contains(USE_BUNDLE));
         let reply = ask(&mut redis, "INCR other").await?;
-        assert!(reply.contains("URL with /16") && reply.contains("--redis-merge-keys"), "{reply}");
+        assert!(reply.contains(USE_BUNDLE) && reply.contains("--redis-merge-keys"), "{reply}");
         assert_eq!(ask(&mut redis, "DBSIZE").await?, ":0");
         Ok(())
     })

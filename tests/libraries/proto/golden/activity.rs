@@ -1,8 +1,9 @@
-//! The messages about activity, disks, memory, long steps and abandoned writes that have test vectors.
+//! The messages about activity, disks, memory, long steps, abandoned writes and numbering that have test vectors.
 
 use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource, OldNumbers};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{
     AbandonedEvent, AbandonedWrite, FrontEndAnswer, FrontEndAsk, HeldUpDatabase, HeldUpNotice, LongStepReport,
@@ -41,6 +42,9 @@ pub(super) fn messages() -> Vec<Golden> {
     let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
     let memory = MemoryReport::new(2, MemorySource::Cgroup, Some(3));
     let goal = EvictionGoal { len_max: 2, expires_by: 3 };
+    let old_numbers = OldNumbers { are_offered: true, are_used: true, are_caches: false };
+    let renumber =
+        |name, numbering| request(name, Request::Admin(AdminRequest::Renumber { epoch: 5, numbering }));
     vec![
         ask("front_end_ask/long_steps", FrontEndAsk::LongSteps),
         ask("front_end_ask/kill_script", FrontEndAsk::KillScript(1)),
@@ -58,5 +62,9 @@ pub(super) fn messages() -> Vec<Golden> {
         answer("admin_answer/memory", Answer::Admin(AdminAnswer::Memory(Some(memory)))),
         request("admin_request/eviction_goal", Request::Admin(AdminRequest::EvictionGoal(17))),
         answer("admin_answer/eviction_goal", Answer::Admin(AdminAnswer::EvictionGoal(Some(goal)))),
+        request("admin_request/old_numbers", Request::Admin(AdminRequest::OldNumbers)),
+        answer("admin_answer/old_numbers", Answer::Admin(AdminAnswer::OldNumbers(old_numbers))),
+        renumber("admin_request/renumber", Numbering::Bundles),
+        renumber("admin_request/renumber_old", Numbering::Old(Db0::Bundle)),
     ]
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::record::OpId;
-use dkvs_core::membership::view::{Db0, DiskId};
+use dkvs_core::membership::view::DiskId;
+use dkvs_core::numbering::Db0;
 use dkvs_core::register::state::{self, Change, Condition, Stamp, State};
 use dkvs_core::register::{Ballot, Value, name_of};
 use dkvs_core::ring::position::Partition;

@@ -128,7 +128,7 @@ impl Worker {
         let (mut connection, _) = self.connect().await.ok()?;
         let bundle = self.shared.plan.redis.bundle.as_ref();
         let db = bundle.and_then(|bundle| BUNDLES.clone().find(|db| *db != bundle.db)).unwrap_or(REDIS_DB);
-        connection.send(&[words(&format!("SELECT {db}"))], |len| len).await.ok()?;
+        connection.send(&[self.select(db)], |len| len).await.ok()?;
         timeout(time_max, connection.read()).await.ok()?.ok()?;
         connection.send(commands, |len| len).await.ok()?;
         Some(connection)
