@@ -39,7 +39,7 @@ def check(host: Host) -> None:
     cluster.wait_for_probes(pods[3])
     eventually(lambda: cluster.has_settled(pods[0], 4), "the fourth pod has joined")
     eventually(lambda: cluster.redis(pods[3], "SET color green"), "a write")
-    eventually(partial(cluster.client, pods[3], "put", "color", "green"), "a write of a quorum key")
+    cluster.client(pods[3], "put", "color", "green")
 
     # A founder and the later pod come back at other addresses.
     for number in (0, 3):

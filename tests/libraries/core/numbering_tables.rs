@@ -1,7 +1,6 @@
 //! The numbers of databases, and how a view comes by its numbering, as tables.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::keyspace::Keyspace::{self, Bundle, Quorum, Registers};
@@ -19,11 +18,8 @@ const DECIDED: [Numbering; 4] = [Bundles, OLD_QUORUM, OLD_ATOMIC, OLD_BUNDLE];
 const ALL: [Numbering; 5] = [Undecided, Bundles, OLD_QUORUM, OLD_ATOMIC, OLD_BUNDLE];
 
 fn layout(count: u16) -> Layout {
-    let mut lines = String::new();
-    for port in 1..=count {
-        writeln!(lines, "host {port} 16").unwrap();
-    }
-    Layout { copies: 3, servers: servers::parse(&lines, "").unwrap() }
+    let lines = Vec::from_iter((1..=count).map(|host| format!("host{host} 1 16")));
+    Layout { copies: 3, servers: servers::parse(&lines.join("\n"), "").expect("a list") }
 }
 
 /// A wish as another server receives it.
@@ -33,11 +29,11 @@ fn wish(protocol: u16, numbering: Numbering) -> Wish {
 
 /// The view of three servers that have met.
 fn met(protocol: u16, numbering: Numbering) -> View {
-    View::first(layout(3)).granted(wish(protocol, numbering)).unwrap()
+    View::first(layout(3)).granted(wish(protocol, numbering)).expect("a first view")
 }
 
 fn growing(view: &View) -> View {
-    view.changed(layout(4), &BTreeSet::new(), [].into()).unwrap()
+    view.changed(layout(4), &BTreeSet::new(), [].into()).expect("a possible change")
 }
 
 #[test]

@@ -29,8 +29,6 @@ pub(super) struct Order {
     pub(super) request: Request,
     pub(super) form: Form,
     pub(super) shape: Shape,
-    /// Unique to this order.
-    pub(super) token: Token,
     /// With [`Form::Watch`]: the journal that the client has read. Without it, the order is that read.
     pub(super) watched: Option<Vec<Token>>,
 }

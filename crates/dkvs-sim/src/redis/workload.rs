@@ -160,7 +160,6 @@ impl Worker {
             form: Form::Plain,
             watched: None,
             shape: self.shared.plan.redis.shape,
-            token: 0,
         }
     }
 
@@ -207,7 +206,7 @@ impl Worker {
             (Form::Plain, Request::Append(_)) if plan.shape == Shape::Hash => Form::Multi,
             (form, _) => form,
         };
-        Order { name, kind, request, form, watched: None, shape: plan.shape, token }
+        Order { name, kind, request, form, watched: None, shape: plan.shape }
     }
 
     /// Sends a pipeline, and returns the outcomes. There are none if no front end takes a connection.

@@ -168,13 +168,5 @@ impl Worker {
 }
 
 fn order(bundle: &Name, request: Request, form: Form) -> Order {
-    Order {
-        name: bundle.clone(),
-        kind: KeyUse::Bank,
-        request,
-        form,
-        shape: Shape::List,
-        token: 0,
-        watched: None,
-    }
+    Order { name: bundle.clone(), kind: KeyUse::Bank, request, form, shape: Shape::List, watched: None }
 }

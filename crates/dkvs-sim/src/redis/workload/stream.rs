@@ -118,13 +118,5 @@ impl Worker {
 }
 
 fn order(stream: &Name, request: Request, form: Form) -> Order {
-    Order {
-        name: stream.clone(),
-        kind: KeyUse::Stream,
-        request,
-        form,
-        shape: Shape::List,
-        token: 0,
-        watched: None,
-    }
+    Order { name: stream.clone(), kind: KeyUse::Stream, request, form, shape: Shape::List, watched: None }
 }
