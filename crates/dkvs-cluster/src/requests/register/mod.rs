@@ -203,6 +203,16 @@ impl Registers {
             .ok_or(Refusal::NotOwner)
     }
 
+    /// Refuses a client's request for a bundle that has no number. The client has chosen it by an outdated view, as the
+    /// front end of a lone server does that an upgraded cluster has just added.
+    fn check_numbered(&self, name: &[u8]) -> Result<(), Refusal> {
+        let numbering = self.owners.peers.ring.features().numbering();
+        if is_bundle(name) && !numbering.stored_bundles().contains(&name[0]) {
+            return Err(Refusal::Invalid("this cluster has the old numbering of the databases: try again".into()));
+        }
+        Ok(())
+    }
+
     /// The first owner that is able to propose, as far as this server knows.
     fn proposer(&self, group: &Group) -> Option<ServerIndex> {
         let peers = &self.owners.peers;

@@ -262,6 +262,9 @@ impl Registers {
     ) -> Result<Job, Outcome> {
         self.check().and_then(|()| self.owners.replica.check_voting()).map_err(Outcome::Refused)?;
         let group = self.own_group(name).map_err(Outcome::Refused)?;
+        if action != Action::Settle {
+            self.check_numbered(name).map_err(Outcome::Refused)?;
+        }
         if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
             return Err(Outcome::Elsewhere(other));
         }
