@@ -14,6 +14,9 @@
 //! A *page* here is one batch of results, not a page of a B-tree. An *element* is one piece of a key's contents: a
 //! field of a hash, a member of a set, a value in a list, an entry of a stream, or an item of a partition key.
 
+// What a browser is opened on.
+mod space;
+
 // These types are what a browser returns.
 mod contents;
 mod summary;
@@ -35,7 +38,6 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use dkvs::Client;
-use dkvs_core::register::bundle::BUNDLES;
 use dkvs_driver::error::Error;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -43,6 +45,7 @@ use futures::future::BoxFuture;
 pub use self::contents::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, StreamPage};
 pub use self::partial_list::SummaryPage;
 pub use self::search::{Names, Search};
+pub use self::space::Space;
 pub use self::summary::{KeyKind, Summary};
 use self::version::RegisterVersion;
 
@@ -51,17 +54,6 @@ pub const LIMIT_MAX: usize = 200;
 
 /// A page ends once it has read this many bytes of values.
 const READ_LEN_MAX: usize = 4 << 20;
-
-/// A namespace of keys. The same name may be in several.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Space {
-    /// Quorum keys.
-    Keys,
-    /// The partition keys of items.
-    Items,
-    /// The registers of a database from 0 to 15, or the keys of a bundle from 16 to 31.
-    Database(u8),
-}
 
 /// Reads the keys of one [`Space`].
 #[derive(Clone, Debug)]
@@ -121,22 +113,6 @@ impl Browser {
                 Space::Database(db) => RegisterVersion::read(client, db, &key).await?.open(key, paging).await,
             }
         })
-    }
-}
-
-impl FromStr for Space {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        match (text, text.parse::<u8>()) {
-            ("keys", _) => Ok(Self::Keys),
-            ("items", _) => Ok(Self::Items),
-            (_, Ok(db)) if db < BUNDLES.end && db.to_string() == text => Ok(Self::Database(db)),
-            _ => Err(Error::Usage(format!(
-                "there is no such space: browse keys, items, or a database from 0 to {}",
-                BUNDLES.end - 1
-            ))),
-        }
     }
 }
 

@@ -12,13 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use dkvs::register::Db0;
 use dkvs::{
     Client, ClientConfig, Context, Durability, Get, Keys, MergingKey, OwnerReport, Put, Quorum, QuorumKind,
     ServerList, servers,
 };
+use dkvs_browse::Space;
 use dkvs_bulk::terminal::{check_path, counted, note};
 use dkvs_core::limits::RECORD_LEN_MAX;
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_core::ring::servers::{ServerEntry, ServerName};
 
 use crate::args::Common;
@@ -68,29 +69,19 @@ impl Cluster {
         Ok(Self { client: client.driver().with_item_names().into(), durability })
     }
 
-    /// Opens the cluster for the registers of a database, or for quorum keys if `db` is `None`.
-    pub(crate) async fn open_for(common: &Common, db: Option<u8>) -> Result<Self, Failure> {
-        let Some(db) = db else { return Self::open(common).await };
+    /// Opens the cluster for the database with this number, or for quorum keys if `db` is `None`.
+    pub(crate) async fn open_for(common: &Common, db: Option<u8>) -> Result<(Self, Space), Failure> {
+        let Some(number) = db.filter(|number| *number != QUORUM_KEYS) else {
+            return Ok((Self::open(common).await?, Space::Keys));
+        };
         let cluster = Self::open_for_registers(common).await?;
-        if db == 0 && cluster.client.refresh().await.is_ok() {
-            cluster.note_other_db0();
-        }
-        Ok(cluster)
+        let space = Space::numbered(&cluster.client, number).await?;
+        Ok((cluster, space))
     }
 
     /// Opens the cluster, but ignores N, R and W, which do not apply to registers.
     pub(crate) async fn open_for_registers(common: &Common) -> Result<Self, Failure> {
         Self::open(&Common { n: None, r: None, w: None, ..common.clone() }).await
-    }
-
-    /// Warns if Redis database 0 does not hold the registers that `--db 0` selects.
-    pub(crate) fn note_other_db0(&self) {
-        let keys = match self.client.redis_db0() {
-            Db0::Quorum => "put and get",
-            Db0::Bundle => "database 16: use --db 16",
-            Db0::Atomic => return,
-        };
-        note(&format!("--db 0 means registers, but in this cluster Redis database 0 has the keys of {keys}"));
     }
 
     pub(crate) fn put(&self, key: &Bytes, value: Bytes) -> Put {

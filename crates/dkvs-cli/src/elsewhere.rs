@@ -2,14 +2,14 @@
 //! such a message, and has nothing to do with hinted handoff.
 //!
 //! Quorum keys, partition keys and each database are separate [spaces](Space) of names. Searching them all takes a read
-//! in each, so only `explain` and people at terminals pay for it. A hint changes neither stdout nor the exit status.
+//! in each that has keys, so only `explain` and people at terminals pay for it. A hint changes neither stdout nor the
+//! exit status.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::BUNDLES;
-use dkvs::{Client, ErrorKind, Got};
+use dkvs::{Client, ErrorKind, Got, Numbering};
 use dkvs_browse::{KeyKind, Space, Summary};
 use dkvs_bulk::terminal::note;
 use dkvs_core::item::ItemName;
@@ -27,10 +27,14 @@ use crate::failure::Failure;
 /// delay it only briefly.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// The time limit for the servers' counts of keys. A search without them only reads more spaces.
+const COUNTS_TIME_MAX: Duration = Duration::from_millis(500);
+
 /// The keys with the same name in different spaces.
 #[derive(Default)]
 pub(crate) struct Namesakes {
     found: Vec<(Space, Summary)>,
+    numbering: Numbering,
     /// Whether each space that was searched has answered.
     pub(crate) is_complete: bool,
 }
@@ -38,18 +42,31 @@ pub(crate) struct Namesakes {
 impl Namesakes {
     /// Searches all spaces other than `except`. For an item, it searches for the partition key.
     pub(crate) async fn everywhere(client: &Client, key: &Bytes, except: Option<Space>) -> Self {
-        let spaces: Vec<_> = all_spaces().filter(|space| Some(*space) != except).collect();
+        let mut spaces = spaces_in_use(client).await;
+        spaces.retain(|space| Some(*space) != except);
         let name =
             ItemName::of(key).map_or_else(|| key.clone(), |item| Bytes::copy_from_slice(item.partition_key));
         Self::within(client, &name, &spaces).await
     }
 
     pub(crate) async fn within(client: &Client, key: &Bytes, spaces: &[Space]) -> Self {
+        Self::search(client, key, spaces, search_time(client)).await
+    }
+
+    /// Searches briefly where a newcomer's key most likely is: among the partition keys, and in Redis database 0.
+    async fn nearby(client: &Client, key: &Bytes) -> Self {
+        let time = brief_search_time(client);
+        learn_numbering(client, time).await;
+        let db0 = client.numbering().keyspace(0).map(Space::from).filter(|space| *space != Space::Keys);
+        Self::search(client, key, &Vec::from_iter([Space::Items].into_iter().chain(db0)), time).await
+    }
+
+    async fn search(client: &Client, key: &Bytes, spaces: &[Space], time: Duration) -> Self {
         let ask = async |space: &Space| {
-            timeout(search_time(client), dkvs_browse::Browser::new(client, *space).summary(key.clone())).await
+            timeout(time, dkvs_browse::Browser::new(client, *space).summary(key.clone())).await
         };
         let answers = join_all(spaces.iter().map(ask)).await;
-        let mut namesakes = Self { found: Vec::new(), is_complete: true };
+        let mut namesakes = Self { found: Vec::new(), numbering: client.numbering(), is_complete: true };
         for (space, answer) in spaces.iter().zip(answers) {
             match answer {
                 // The read has found only deleted items, and has not reached the end.
@@ -87,20 +104,19 @@ impl Namesakes {
     pub(crate) fn json(&self, common: &Common) -> Vec<Json> {
         let object = |(space, summary): &(Space, Summary)| {
             let mut object = json!(SummaryJson::of(summary));
-            object["space"] = match space {
-                Space::Keys => "keys".into(),
-                Space::Items => "items".into(),
-                Space::Database(db) => db.to_string().into(),
-            };
-            object["command"] = read_command(*space, summary, common).into();
+            object["space"] = space.name(self.numbering).into();
+            object["command"] = read_command(*space, summary, self.numbering, common).into();
             object
         };
         self.found.iter().map(object).collect()
     }
 
     fn hint(&self, common: &Common) -> String {
-        let hints: Vec<_> =
-            self.found.iter().map(|(space, summary)| description(*space, summary, common)).collect();
+        let hints: Vec<_> = self
+            .found
+            .iter()
+            .map(|(space, summary)| description(*space, summary, self.numbering, common))
+            .collect();
         hints.join("\n")
     }
 }
@@ -121,9 +137,7 @@ pub(crate) async fn missing_key(got: Box<Got>, client: &Client, key: &Bytes, com
     } else if is_item {
         Namesakes::default()
     } else {
-        timeout(brief_search_time(client), Namesakes::within(client, key, &[Space::Items]))
-            .await
-            .unwrap_or_default()
+        Namesakes::nearby(client, key).await
     };
     namesakes.added_to(Failure::NotFound(got), common)
 }
@@ -178,17 +192,29 @@ pub(crate) async fn note_other_spaces(
     };
     let command_if_used = async |space| {
         let first = timeout(time, dkvs_browse::Browser::new(client, space).names().next()).await;
-        matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, common))
+        matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, client.numbering(), common))
     };
-    let commands = join_all(all_spaces().filter(|space| *space != listed).map(command_if_used)).await;
+    let others = spaces_in_use(client).await.into_iter().filter(|space| *space != listed);
+    let commands = join_all(others.map(command_if_used)).await;
     let commands: Vec<_> = commands.into_iter().flatten().collect();
     if !commands.is_empty() {
         note(&format!("{opening} other kinds or databases. Try:\n  {}", commands.join("\n  ")));
     }
 }
 
-fn all_spaces() -> impl Iterator<Item = Space> {
-    [Space::Keys, Space::Items].into_iter().chain((0..BUNDLES.end).map(Space::Database))
+/// The spaces that may have keys.
+async fn spaces_in_use(client: &Client) -> Vec<Space> {
+    let time = brief_search_time(client).min(COUNTS_TIME_MAX);
+    learn_numbering(client, search_time(client)).await;
+    let databases = client.driver().databases_with_keys(time).await;
+    [Space::Keys, Space::Items].into_iter().chain(databases.into_iter().map(Space::from)).collect()
+}
+
+/// A client that has its ring from a file may not know the numbering yet.
+async fn learn_numbering(client: &Client, time: Duration) {
+    if client.numbering() == Numbering::Undecided {
+        let _is_latest = timeout(time, client.refresh()).await;
+    }
 }
 
 fn search_time(client: &Client) -> Duration {

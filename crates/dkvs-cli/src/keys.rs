@@ -43,8 +43,9 @@ struct Lister<'a, W: Write> {
 
 pub(crate) async fn run(op: &KeysOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     out.begin_list();
-    let cluster = Cluster::from(connect::Cluster::open_for(common, op.db).await?);
-    let space = if op.partitions { Space::Items } else { op.db.map_or(Space::Keys, Space::Database) };
+    let (cluster, space) = connect::Cluster::open_for(common, op.db).await?;
+    let cluster = Cluster::from(cluster);
+    let space = if op.partitions { Space::Items } else { space };
     let prefix = op.prefix.clone().unwrap_or_default();
     let mut lister = Lister { cluster: &cluster, space, prefix, only_count: op.count, found: 0, out };
     match space {

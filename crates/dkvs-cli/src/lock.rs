@@ -72,7 +72,7 @@ async fn hold(op: &LockOp, common: &Common) -> Result<(), Failure> {
     // If the front is killed, the job is meant to end.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::TERM));
-    let client = Cluster::open_for(common, Some(op.db)).await?.client;
+    let client = Cluster::open_for_registers(common).await?.client;
     await_lone_server(&client).await;
     let mut signals = Signals::catch()?;
     let lock = client.register(op.db, op.key.clone()).lock().ttl(op.ttl).label(&op.label);

@@ -99,7 +99,7 @@ pub(crate) async fn await_lone_server(client: &Client) {
 
 async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let open = async || {
-        let client = Cluster::open_for(common, Some(op.db)).await?.client;
+        let client = Cluster::open_for_registers(common).await?.client;
         await_lone_server(&client).await;
         Ok::<_, Failure>((client.register(op.db, op.command.key().clone()), client))
     };

@@ -55,7 +55,7 @@ pub(crate) async fn run(op: &WatchOp, common: &Common, out: &mut Output<impl Wri
         return follow(op, states, |got| of_key(&op.key, &got, common), out).await;
     };
     let after = after(op, "a version as 'register get --with-version' prints it, or 0 for no value")?;
-    let client = Cluster::open_for(common, Some(db)).await?.client;
+    let client = Cluster::open_for_registers(common).await?.client;
     await_lone_server(&client).await;
     let register = client.register(db, op.key.clone());
     let states = after.map_or_else(|| register.watch(), |after| register.watch_after(after));

@@ -12,13 +12,14 @@
 //! 15 are the registers of these namespaces, and 0 depends on a [mode](Db0). All other numbers mean the same in every
 //! cluster.
 
+use std::fmt;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use crate::keyspace::Keyspace;
 use crate::register::DATABASES;
-use crate::register::bundle::BUNDLES;
+use crate::register::bundle::{BUNDLES, is_bundle};
 
 /// The databases that a Redis client knows of.
 pub const REDIS_DATABASES: Range<u8> = 0..FIRST_STORED_LOW;
@@ -36,9 +37,10 @@ pub const NUMBER_MAX: u8 = QUORUM_KEYS + DATABASES;
 const FIRST_STORED_LOW: u8 = BUNDLES.end - DATABASES;
 
 /// What the databases 0 to 15 of a cluster hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Numbering {
     /// The servers have not met yet, so these numbers name nothing.
+    #[default]
     Undecided,
     /// Each is a bundle.
     Bundles,
@@ -61,6 +63,35 @@ pub enum Db0 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a database is a number from 0 to 31, or from 100 to 116")]
 pub struct NoDatabase;
+
+/// A text or a number that names no namespace of registers. The message helps a user who has given a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct NoNamespace(pub Option<u8>);
+
+impl fmt::Display for NoNamespace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the namespace of a register is from 0 to {}", DATABASES - 1)?;
+        let Some(number) = self.0 else { return Ok(()) };
+        write!(f, ", not {number}")?;
+        match Numbering::Bundles.keyspace(number) {
+            Some(Keyspace::Registers(db)) => write!(f, ". For database {number}, give the namespace {db}"),
+            Some(Keyspace::Bundle(_)) => {
+                write!(
+                    f,
+                    ". Database {number} is a bundle, which only Redis clients reach: try redis-cli -n {number}"
+                )
+            }
+            Some(Keyspace::Quorum) => write!(f, ". Database {number} has the keys of put and get"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Reads the namespace of a register.
+pub fn parse_namespace(text: &str) -> Result<u8, NoNamespace> {
+    let number = text.parse().ok();
+    number.filter(|number| *number < DATABASES).ok_or(NoNamespace(number))
+}
 
 /// Reads the number of a database.
 pub fn parse(text: &str) -> Result<u8, NoDatabase> {
@@ -101,6 +132,13 @@ impl Numbering {
     #[must_use]
     pub fn number_of_stored(self, db: u8) -> u8 {
         self.number(Keyspace::stored(db)).unwrap_or(db.saturating_sub(FIRST_STORED_LOW))
+    }
+
+    /// The database and the key to show for the name of a register. The key of a bundle's register is shown as empty.
+    #[must_use]
+    pub fn shown(self, name: &[u8]) -> (u8, &[u8]) {
+        let (db, key) = name.split_first().unwrap_or((&0, &[]));
+        (self.number_of_stored(*db), if is_bundle(name) { &[] } else { key })
     }
 
     /// Each keyspace that has a number, once, in the order of these numbers.

@@ -10,8 +10,9 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use dkvs::{Bytes, Operation};
-use dkvs_browse::{Browser, Contents, ContentsPage, Names, Paging, Search, SummaryPage};
+use dkvs_browse::{Browser, Contents, ContentsPage, Names, Paging, Search, Space, SummaryPage};
 use dkvs_commands::ReadableBytes;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_json::{Cuts, SummaryJson, contents_json};
 use dkvs_metrics::Permit;
 use serde::Deserialize;
@@ -59,13 +60,16 @@ pub(crate) async fn databases(State(front_end): State<Arc<FrontEnd>>) -> Respons
     let client = &front_end.client;
     // An idle front end may not know the cluster's protocol yet.
     let _ = timeout(COUNTS_TIME_MAX, client.refresh()).await;
+    let numbering = client.numbering();
     let databases = client.driver().register_counts(COUNTS_TIME_MAX).await.map(|counts| {
-        let used = counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0);
-        Value::from_iter(used.map(|(db, keys)| json!({ "db": db, "keys": keys })))
+        let if_used = |(number, keyspace): (u8, Keyspace)| {
+            let keys = counts.get(usize::from(keyspace.db())).filter(|keys| **keys > 0)?;
+            Some(json!({ "db": number, "keys": keys }))
+        };
+        let counted = numbering.databases().filter(|(_, keyspace)| *keyspace != Keyspace::Quorum);
+        Value::from_iter(counted.filter_map(if_used))
     });
-    crate::json(
-        json!({ "ok": true, "redis_db0": client.redis_db0().name(), "databases": databases }).to_string(),
-    )
+    crate::json(json!({ "ok": true, "redis_db0": numbering.name(), "databases": databases }).to_string())
 }
 
 pub(crate) async fn list(
@@ -74,7 +78,7 @@ pub(crate) async fn list(
     query: Result<Query<BrowseQuery>, QueryRejection>,
 ) -> Response {
     let answer = async {
-        let browser = browser_in(&front_end, &uri)?;
+        let browser = browser_in(&front_end, &uri).await?;
         let BrowseQuery {
             key: None,
             element: None,
@@ -121,7 +125,7 @@ pub(crate) async fn open(
     query: Result<Query<BrowseQuery>, QueryRejection>,
 ) -> Response {
     let answer = async {
-        let browser = browser_in(&front_end, &uri)?;
+        let browser = browser_in(&front_end, &uri).await?;
         let BrowseQuery {
             prefix: None,
             pattern: None,
@@ -181,9 +185,10 @@ fn raw_value(page: &ContentsPage, place: usize) -> Result<Bytes, Early> {
     siblings.get(place).and_then(|sibling| sibling.value.clone()).ok_or_else(no_value)
 }
 
-fn browser_in(front_end: &FrontEnd, uri: &Uri) -> Result<Browser, Early> {
+async fn browser_in(front_end: &FrontEnd, uri: &Uri) -> Result<Browser, Early> {
     let rest = rest_of(uri.path(), "/browse/").unwrap_or_default();
-    let space = rest.strip_suffix("/value").unwrap_or(rest).parse().map_err(|wrong| error(&wrong))?;
+    let name = rest.strip_suffix("/value").unwrap_or(rest);
+    let space = Space::named(&front_end.client, name).await.map_err(|wrong| error(&wrong))?;
     Ok(dkvs_browse::Browser::new(&front_end.client, space))
 }
 

@@ -9,8 +9,9 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
-use dkvs::register::BUNDLES;
 use dkvs::{Client, Partition, check_key};
+use dkvs_browse::Space;
+use dkvs_core::numbering;
 use dkvs_json::{Copies, DatacenterJson, ServerJson};
 use futures::future::join3;
 use serde::Deserialize;
@@ -49,7 +50,7 @@ pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value
         "ring": ring.id().to_string(),
         "change": change,
         "has_registers": client.has_registers(),
-        "redis_db0": client.redis_db0().name(),
+        "redis_db0": client.numbering().name(),
         "datacenter": client.datacenter(),
         "datacenters": DatacenterJson::all(&ring, &reports),
         "bundles": bundles,
@@ -133,7 +134,7 @@ fn ring_json(client: &Client) -> String {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Explaining {
-    /// If present, the key is a register of this database.
+    /// If present, the key is in the database with this number.
     db: Option<String>,
     /// If present, the key is the partition key of an item.
     sort: Option<String>,
@@ -151,21 +152,24 @@ pub(crate) async fn explain(
         Some(escaped) => request::key(escaped).map_err(answer)?,
         None => bytes_in_query(&uri, "key").ok_or_else(|| answer(usage("the parameter `key` is missing")))?,
     };
-    Ok(Json(match (db, sort.and(bytes_in_query(&uri, "sort"))) {
-        (Some(_), Some(_)) => return Err(answer(usage("a register has no sort key: leave out db or sort"))),
-        (Some(db), None) => inspect_registers::explain(client, any_database(&db).map_err(answer)?, key).await,
-        (None, Some(sort_key)) => explain_key(client, item_name(&key, &sort_key).map_err(answer)?).await,
-        (None, None) => {
-            check_key(&key).map_err(|wrong| answer(error(&wrong)))?;
-            explain_key(client, key).await
+    let sort_key = sort.and(bytes_in_query(&uri, "sort"));
+    if let Some(db) = db {
+        if sort_key.is_some() {
+            return Err(answer(usage("a register has no sort key: leave out db or sort")));
         }
-    }))
-}
-
-/// A database of registers, or a bundle.
-fn any_database(text: &str) -> Result<u8, Early> {
-    let db = text.parse().ok().filter(|db| *db < BUNDLES.end);
-    db.ok_or_else(|| usage(&format!("the database must be a number from 0 to {}", BUNDLES.end - 1)))
+        let number = numbering::parse(&db).map_err(|wrong| answer(usage(&wrong.to_string())))?;
+        let space = Space::numbered(client, number).await.map_err(|wrong| answer(error(&wrong)))?;
+        if let Space::Database(stored) = space {
+            return Ok(Json(inspect_registers::explain(client, number, stored, key).await));
+        }
+    }
+    let name = if let Some(sort_key) = sort_key {
+        item_name(&key, &sort_key).map_err(answer)?
+    } else {
+        check_key(&key).map_err(|wrong| answer(error(&wrong)))?;
+        key
+    };
+    Ok(Json(explain_key(client, name).await))
 }
 
 async fn explain_key(client: &Client, key: Bytes) -> Value {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::{BUNDLES, RegisterReport, RegisterStatus};
 use dkvs::{Client, Partition, Position, ServerIndex, ServerName};
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_json::AcceptorJson;
 use dkvs_net::join::join_all;
@@ -30,21 +31,22 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
 pub(crate) async fn bundles(client: &Client, time_max: Duration) -> Value {
     let counts = client.driver().register_counts(time_max).await.unwrap_or_default();
     let ring = client.ring();
-    let bundle = |db: u8| {
+    let bundle = |(number, keyspace): (u8, Keyspace)| {
+        let db = keyspace.shared_register()?.db;
         let keys = counts.get(usize::from(db)).filter(|keys| **keys > 0)?;
         let owners =
             client.driver().bundle_owners(db).into_iter().filter_map(|owner| ring.servers().get(owner));
         let owners = Vec::from_iter(owners.map(|entry| entry.name.to_string()));
-        Some(json!({ "db": db, "keys": keys, "owners": owners }))
+        Some(json!({ "db": number, "keys": keys, "owners": owners }))
     };
-    BUNDLES.filter_map(bundle).collect()
+    client.numbering().databases().filter_map(bundle).collect()
 }
 
 /// Shows each acceptor's promise and state, the proposer's first. It repairs no difference. The keys of a bundle share
-/// one register.
-pub(crate) async fn explain(client: &Client, db: u8, key: Bytes) -> Value {
+/// one register. The cluster stores the database `db` under the number `stored`.
+pub(crate) async fn explain(client: &Client, db: u8, stored: u8, key: Bytes) -> Value {
     let ring = client.ring();
-    let key = if BUNDLES.contains(&db) { Bytes::copy_from_slice(&bundle_key(db)) } else { key };
+    let key = if BUNDLES.contains(&stored) { Bytes::copy_from_slice(&bundle_key(stored)) } else { key };
     let owners = client.register_owners(&key);
     let reports = join_all(owners.iter().map(|owner| client.explain_register(*owner, db, key.clone()))).await;
     let owner = |(server, report): (&ServerIndex, &Result<RegisterReport, dkvs::Error>)| {

@@ -32,7 +32,7 @@ use serde_json::json;
 use crate::answer::{
     Early, UNKNOWN, VALUE_TYPE, add_etag, add_expiry, error, failure, no_value, refused, usage, value_json,
 };
-use crate::request::{self, check_whole, database, rest_of, settings};
+use crate::request::{self, check_whole, namespace, rest_of, settings};
 use crate::syntax::{self, Preconditions, Tags};
 use crate::value_body::{with_body, with_reserved_body};
 use crate::watch::{self, Event};
@@ -188,7 +188,7 @@ pub(crate) async fn list(
     query: Result<Query<RegisterListQuery>, QueryRejection>,
 ) -> Response {
     let answer = async {
-        let db = database(rest_of(uri.path(), ROUTE).unwrap_or_default())?;
+        let db = namespace(rest_of(uri.path(), ROUTE).unwrap_or_default())?;
         let from = settings(query)?.from.map_or(Ok(Partition::new(0)), |from| cursor(&from))?;
         let page = front_end.client.register_keys(db, from, PAGE_RECORDS).await;
         let KeyPage { keys, next } = page.map_err(|failed| error(&failed))?;
@@ -210,7 +210,7 @@ fn cursor(text: &str) -> Result<Partition, Early> {
 /// The register that a path names after `route`.
 pub(crate) fn register_in(front_end: &FrontEnd, head: &Parts, route: &str) -> Result<Register, Early> {
     let (db, key) = rest_of(head.uri.path(), route).and_then(|rest| rest.split_once('/')).unwrap_or_default();
-    let db = database(db)?;
+    let db = namespace(db)?;
     let key = request::key(key)?;
     front_end.count_register(db, &key);
     let register = front_end.client.register(db, key);

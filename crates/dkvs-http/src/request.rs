@@ -8,8 +8,8 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use bytes::Bytes;
 use dkvs::check_key;
-use dkvs::register::{BUNDLES, DATABASES};
 use dkvs_core::limits::EXPIRES_MIN;
+use dkvs_core::numbering::parse_namespace;
 use futures::StreamExt;
 use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, timeout_at};
@@ -52,17 +52,9 @@ pub(crate) fn bytes_in_query(uri: &Uri, name: &str) -> Option<Bytes> {
     Some(unescaped(&value.replace('+', " ")))
 }
 
-/// Parses the number of a database of registers.
-pub(crate) fn database(text: &str) -> Result<u8, Early> {
-    if let Some(db) = text.parse().ok().filter(|db: &u8| BUNDLES.contains(db)) {
-        return Err(usage(&format!(
-            "the database must be a number from 0 to {}. Database {db} is a bundle, whose keys only Redis clients \
-             reach: try redis-cli -n {db}, or look at them in /v2/browse/{db}",
-            DATABASES - 1
-        )));
-    }
-    let db = text.parse().ok().filter(|db| *db < DATABASES);
-    db.ok_or_else(|| usage(&format!("the database must be a number from 0 to {}", DATABASES - 1)))
+/// Parses the namespace of a register.
+pub(crate) fn namespace(text: &str) -> Result<u8, Early> {
+    parse_namespace(text).map_err(|wrong| usage(&wrong.to_string()))
 }
 
 pub(crate) fn settings<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Early> {

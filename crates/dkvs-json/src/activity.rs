@@ -39,7 +39,7 @@ fn slow_command(server: &str, command: &SlowCommand) -> Value {
 
 fn busy_key(key: &BusyKey) -> Value {
     let mut fields = json!({
-        // The key's namespace is `keys`, `items`, or the number of a database.
+        // The key's space is `keys`, `items`, or the number of a database.
         "space": key.space_name(),
         "key": ReadableBytes(&key.key),
         "per_second": key.per_second(),

@@ -100,7 +100,7 @@ struct RegistersJson {
     conflicts: u64,
     /// The Paxos rounds that a higher one has preempted.
     refused_rounds: u64,
-    /// The server's own setting; `null` if it follows the cluster.
+    /// The setting of a server of release 0.5.0, and otherwise `null`.
     redis_db0: Option<&'static str>,
     refused_commands: Vec<RefusedJson>,
 }

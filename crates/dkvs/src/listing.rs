@@ -20,7 +20,7 @@ impl Client {
         self.driver.one_page(from, records, Listing::Keys).await
     }
 
-    /// Like [`Client::keys`], but lists the registers of a database.
+    /// Like [`Client::keys`], but lists the registers of a namespace.
     ///
     /// # Errors
     /// [`Error::Unavailable`] without a majority of the owners.

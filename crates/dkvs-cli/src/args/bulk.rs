@@ -23,10 +23,10 @@ of siblings, elements, items or contenders. 100+ means at least 100.
 
 Examples:
   dkvs-client keys user:
-  dkvs-client keys --db 16 'bull:*:failed'
+  dkvs-client keys --db 0 'bull:*:failed'
   dkvs-client keys --count
   dkvs-client keys --partitions room:
-  dkvs-client keys --db 1 --long";
+  dkvs-client keys --db 101 --long";
 
 const EXPORT_HELP: &str = "\
 The file has a line of JSON for each key:
@@ -166,7 +166,7 @@ pub(crate) struct KeysOp {
     /// List the partition keys of items, instead of the keys of put and get
     #[arg(long, conflicts_with = "db")]
     pub(crate) partitions: bool,
-    /// List the keys of this database instead: registers in 0 to 15, or a bundle in 16 to 31
+    /// List the keys of this Redis database instead: 0 to 31, or 101 for the registers of the namespace 1
     #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
     pub(crate) db: Option<u8>,
     /// Show the kind, size and time to live of each key. This reads the keys

@@ -227,7 +227,7 @@ pub(crate) enum InspectOp {
     /// With --db, it reads all keys of that bundle, and lists the largest keys and prefixes. BYTES is the space that
     /// they take there, SHARE their part of the bundle, and VALUE the size of a key's value alone.
     Largest {
-        /// List the keys and prefixes that fill this bundle, 16 to 31
+        /// List the keys and prefixes that fill this Redis database, 0 to 31
         #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
         db: Option<u8>,
         /// How many to list, up to 100
@@ -242,8 +242,8 @@ pub(crate) enum InspectOp {
         /// The key to look at
         #[arg(value_parser = bytes())]
         key: Bytes,
-        /// Look at the register in this database, 0 to 15: each acceptor's promise, ballot and version. In 16 to
-        /// 31, any key shows the one register of that bundle
+        /// Look at the key in this Redis database: each acceptor's promise, ballot and version. In a bundle, any key
+        /// shows its one register. The registers of the namespace 1 are in 101
         #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
         db: Option<u8>,
     },
@@ -432,8 +432,8 @@ fn explain_db(mut error: clap::Error) -> clap::Error {
     if matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(argument)) if argument == "--db")
     {
         let tips = [
-            "for a key in the databases 1 to 15: dkvs-client register get --db 1 KEY",
-            "for a string in the databases 16 to 31: redis-cli -n 16 GET KEY",
+            "for a register in the namespace 1: dkvs-client register get --db 1 KEY",
+            "for a string in a Redis database: redis-cli -n 1 GET KEY",
             "to find any key, and the command that reads it: dkvs-client explain KEY",
         ];
         error.remove(ContextKind::SuggestedArg);
@@ -580,9 +580,12 @@ mod tests {
             ("item delete-range p", "--all"),
             ("item delete-range p --all --below 7", "cannot be used with"),
             ("register", "Usage:"),
-            ("register get --db 32 k", "it must be a whole number from 0 to 15"),
+            ("register get --db 32 k", "the namespace of a register is from 0 to 15"),
+            ("register get --db 101 k", "give the namespace 1"),
+            ("lock --db 116 k -- true", "give the namespace 0"),
+            ("keys --db 32", "from 100 to 116"),
             ("register get --db 16 k", "try redis-cli -n 16"),
-            ("keys --db -1", "it must be a whole number from 0 to 31"),
+            ("keys --db -1", "a database is a number from 0 to 31"),
             ("keys --db 1 --partitions", "cannot be used with"),
             ("keys --long --count", "cannot be used with"),
             ("register add k 1.5", "invalid value '1.5' for '[AMOUNT]'"),

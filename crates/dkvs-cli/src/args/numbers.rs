@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use dkvs::TTL_MAX;
-use dkvs::register::{BUNDLES, DATABASES};
+use dkvs_core::numbering::{self, NoDatabase, NoNamespace};
 
 /// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -26,22 +26,13 @@ pub(super) fn amount(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| format!("it must be a whole number from {} to {}", i64::MIN, i64::MAX))
 }
 
-pub(super) fn database(text: &str) -> Result<u8, String> {
-    if let Some(db) = text.parse().ok().filter(|db: &u8| BUNDLES.contains(db)) {
-        return Err(format!(
-            "it must be a whole number from 0 to {}. Database {db} is a bundle, whose keys only Redis clients reach: \
-             try redis-cli -n {db}",
-            DATABASES - 1
-        ));
-    }
-    let db = text.parse().ok().filter(|db| *db < DATABASES);
-    db.ok_or_else(|| format!("it must be a whole number from 0 to {}", DATABASES - 1))
+pub(super) fn namespace(text: &str) -> Result<u8, NoNamespace> {
+    numbering::parse_namespace(text)
 }
 
-/// Like [`database`], but also accepts the bundles, 16 to 31.
-pub(super) fn any_database(text: &str) -> Result<u8, String> {
-    let db = text.parse().ok().filter(|db| *db < BUNDLES.end);
-    db.ok_or_else(|| format!("it must be a whole number from 0 to {}", BUNDLES.end - 1))
+/// Parses the number of a Redis database.
+pub(super) fn any_database(text: &str) -> Result<u8, NoDatabase> {
+    numbering::parse(text)
 }
 
 pub(super) fn version(text: &str) -> Result<u64, String> {

@@ -8,14 +8,15 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use dkvs::register::OperationId;
 
 use super::bytes;
-use super::numbers::{amount, database, ttl, version};
+use super::numbers::{amount, namespace, ttl, version};
 use crate::input::ValueArg;
 
 const REGISTER_HELP: &str = "\
 A register is a key without siblings: a majority of its servers decides each
 change. Each change gets a higher version, which serves as a fencing token.
 Registers and the keys of put and get do not share their names.
-'dkvs-client keys --db 1' lists registers.
+Redis clients and 'dkvs-client keys --db 101' find the namespace 1 in
+database 101.
 
 Exit status, besides those of 'dkvs-client --help':
   3    too few servers answered; nothing was changed
@@ -33,13 +34,13 @@ pub(crate) struct RegisterOp {
     #[command(subcommand)]
     pub(crate) command: RegisterCommand,
 
-    /// The database of the register, 0 to 15, as in Redis's SELECT
-    #[arg(long, global = true, value_name = "DB", default_value = DB_DEFAULT, value_parser = database)]
+    /// The namespace of the register, 0 to 15
+    #[arg(long, global = true, value_name = "NAMESPACE", default_value = DB_DEFAULT, value_parser = namespace)]
     #[arg(allow_negative_numbers = true, display_order = 99)]
     pub(crate) db: u8,
 }
 
-/// The first database that is always atomic for Redis clients.
+/// The namespace that Redis clients find in database 101.
 const DB_DEFAULT: &str = "1";
 
 #[derive(Debug, Subcommand)]

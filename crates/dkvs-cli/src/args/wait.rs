@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::builder::ValueHint;
 
 use super::bytes;
-use super::numbers::{count, database, timeout};
+use super::numbers::{count, namespace, timeout};
 
 const WATCH_HELP: &str = "\
 It prints the present state and then each later one, as OK VALUE or NONE. It
@@ -51,8 +51,8 @@ pub(crate) struct WatchOp {
     /// The key to watch
     #[arg(value_parser = bytes())]
     pub(crate) key: Bytes,
-    /// Watch the register in this database, 0 to 15
-    #[arg(long, value_name = "DB", value_parser = database, allow_negative_numbers = true)]
+    /// Watch the register in this namespace, 0 to 15
+    #[arg(long, value_name = "NAMESPACE", value_parser = namespace, allow_negative_numbers = true)]
     pub(crate) db: Option<u8>,
     /// Begin after this state: a cursor of watch, the context of a get or put, or a register's version
     #[arg(long, value_name = "CURSOR")]
@@ -74,8 +74,8 @@ pub(crate) struct LockOp {
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND", value_hint = ValueHint::CommandName)]
     pub(crate) command: Vec<OsString>,
-    /// The database of the register, 0 to 15
-    #[arg(long, value_name = "DB", default_value = "1", value_parser = database, allow_negative_numbers = true)]
+    /// The namespace of the register, 0 to 15
+    #[arg(long, value_name = "NAMESPACE", default_value = "1", value_parser = namespace, allow_negative_numbers = true)]
     pub(crate) db: u8,
     /// The lease, from 100ms to 24h. Others wait this long for a holder that has died
     #[arg(long, value_name = "D", default_value = "10s", value_parser = timeout, allow_hyphen_values = true)]

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use dkvs::cluster::{Layout, MemberState, View};
-use dkvs::{Client, ClusterStatus, Member, Ring, ServerName};
+use dkvs::{Client, ClusterStatus, Member, Numbering, Ring, ServerName};
 use dkvs_bulk::terminal::{Progress, grouped, note};
 use serde::Serialize;
 
@@ -63,9 +63,12 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
             let table = table(&status);
             out.table(&table, &[1, table[0].len() - 1])?;
             let protocol = view.features().protocol();
-            let db0 = view.features().db0().name();
+            let db0 = match view.features().numbering() {
+                Numbering::Old(db0) => format!("; Redis database 0: {}", db0.name()),
+                Numbering::Undecided | Numbering::Bundles => String::new(),
+            };
             let lacks = if client.has_registers() { "" } else { ", without registers" };
-            out.text(format_args!("protocol {protocol}{lacks}; Redis database 0: {db0}\n"))?;
+            out.text(format_args!("protocol {protocol}{lacks}{db0}\n"))?;
             if let Some(line) = datacenters::registers_in_words(&view.goal().datacenters()) {
                 out.text(format_args!("{line}\n"))?;
             }
@@ -331,7 +334,7 @@ fn status_json(status: &ClusterStatus) -> StatusJson {
         copies_becoming: view.goal().all_copies(),
         datacenters: view.goal().datacenters().into_iter().map(|it| (it.name, it.copies)).collect(),
         protocol: view.features().protocol(),
-        redis_db0: view.features().db0().name(),
+        redis_db0: view.features().numbering().name(),
         servers: status.members.iter().map(server).collect(),
     }
 }

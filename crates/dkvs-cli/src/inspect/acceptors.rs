@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, Ballot, Db0, RegisterReport, StateReport, Voting};
+use dkvs::register::{BUNDLES, Ballot, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
 use dkvs_browse::Space;
 use dkvs_bulk::terminal::{note, one_line};
@@ -18,7 +18,6 @@ use serde::Serialize;
 use super::datacenters::with_datacenter;
 use super::kinds::{Kinds, KindsJson};
 use crate::args::Common;
-use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Format, OutcomeJson, Output};
 
@@ -38,34 +37,18 @@ struct ExplainedJson {
     kinds: KindsJson,
 }
 
-/// Like [`run`] for database 0. A cluster may make that database another name for the first bundle, and the bundle's
-/// register is then shown.
-pub(super) async fn run_in_db0(
-    cluster: &Cluster,
-    key: &Bytes,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
-    let client = &cluster.client;
-    let is_fresh = client.refresh().await.is_ok();
-    let db = if client.redis_db0() == Db0::Bundle { BUNDLES.start } else { 0 };
-    if is_fresh && db == 0 {
-        cluster.note_other_db0();
-    }
-    run(client, db, key, common, out).await
-}
-
 /// Asks each acceptor for its vote, and prints the answers. In a bundle, the register is the bundle's, whatever `key`
-/// is.
+/// is. The cluster stores the database `db` under the number `stored`.
 pub(super) async fn run(
     client: &Client,
     db: u8,
+    stored: u8,
     key: &Bytes,
     common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let is_bundle = BUNDLES.contains(&db);
-    let register = if is_bundle { &Bytes::copy_from_slice(&bundle_key(db)) } else { key };
+    let is_bundle = BUNDLES.contains(&stored);
+    let register = if is_bundle { &Bytes::copy_from_slice(&bundle_key(stored)) } else { key };
     let ring = client.ring();
     let asked = client.register_owners(register).into_iter().filter_map(|server| {
         let name = ring.servers().get(server)?.name.clone();
@@ -86,7 +69,7 @@ pub(super) async fn run(
     let position = Position::of_key(register).to_string();
     let partition = Partition::of_key(register).to_string();
     let kinds = if has_answer {
-        Kinds::ask(client, Space::Database(db), key, are_equal(&acceptors)).await
+        Kinds::ask(client, Space::Database(stored), key, are_equal(&acceptors)).await
     } else {
         Kinds::default()
     };

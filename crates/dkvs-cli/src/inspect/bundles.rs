@@ -1,10 +1,12 @@
-//! The part of `status` that is about bundles: how full each one is.
+//! The part of `status` that is about bundles: their keys, and how full each one is.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use dkvs::register::{BUNDLES, RegisterStatus, Voting};
 use dkvs::{Client, Ring};
 use dkvs_bulk::terminal::grouped;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
 use futures::future::join_all;
 use serde::Serialize;
@@ -22,31 +24,55 @@ pub(super) struct BundleStatus {
     owners: Vec<String>,
 }
 
-/// The bundles that are in use. Servers without a status have just failed to answer, and are not queried again.
-pub(super) async fn ask_all(
+/// The numbers of keys in one server's bundles, by their stored numbers. Empty bundles are left out.
+#[derive(Default)]
+pub(super) struct BundleKeys(BTreeMap<u8, u64>);
+
+impl BundleKeys {
+    pub(super) fn total(&self) -> u64 {
+        self.0.values().sum()
+    }
+
+    /// The server's registers without its bundles, which count as their keys.
+    pub(super) fn other_registers(&self, status: &RegisterStatus) -> u64 {
+        status.registers.saturating_sub(self.0.len() as u64)
+    }
+}
+
+/// Asks each server that votes for its counts, in the ring's order. The copies of the others may be stale.
+pub(super) async fn count_keys(
     client: &Client,
     ring: &Ring,
     statuses: &[Option<RegisterStatus>],
-) -> Vec<BundleStatus> {
-    if !ring.features().has_met() {
-        return Vec::new();
-    }
-    join_all(BUNDLES.map(|db| ask(client, ring, statuses, db))).await.into_iter().flatten().collect()
+) -> Vec<BundleKeys> {
+    let ask = async |(server, status): (_, &Option<RegisterStatus>)| {
+        status.as_ref().filter(|status| status.voting == Voting::Yes)?;
+        let counts = client.driver().key_counts(server).await?;
+        Some(BundleKeys(BUNDLES.map(|db| (db, counts.of(db))).filter(|(_, keys)| *keys > 0).collect()))
+    };
+    let answers = join_all(ring.servers().indices().zip(statuses).map(ask)).await;
+    answers.into_iter().map(Option::unwrap_or_default).collect()
+}
+
+/// The bundles that have keys. The others cost no request.
+pub(super) async fn ask_all(client: &Client, ring: &Ring, counts: &[BundleKeys]) -> Vec<BundleStatus> {
+    let asked = client.numbering().databases().map(|(db, keyspace)| ask(client, ring, counts, db, keyspace));
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
 async fn ask(
     client: &Client,
     ring: &Ring,
-    statuses: &[Option<RegisterStatus>],
+    counts: &[BundleKeys],
     db: u8,
+    keyspace: Keyspace,
 ) -> Option<BundleStatus> {
-    let owners = client.driver().bundle_owners(db);
-    let voter = owners.iter().copied().find(
-        |owner| matches!(statuses.get(owner.as_usize()), Some(Some(status)) if status.voting == Voting::Yes),
-    )?;
+    let stored = keyspace.shared_register()?.db;
+    let owners = client.driver().bundle_owners(stored);
+    let (voter, keys) =
+        owners.iter().find_map(|owner| Some((*owner, *counts.get(owner.as_usize())?.0.get(&stored)?)))?;
     let report = client.explain_register(voter, db, "").await.ok()?;
     let bytes = report.state.filter(|state| state.kind.is_some())?.len;
-    let keys = client.driver().key_counts(voter).await?.of(db);
     let owners = owners.into_iter().filter_map(|owner| ring.servers().get(owner));
     let owners = owners.map(|entry| entry.name.to_string()).collect();
     Some(BundleStatus { db, keys, bytes, bytes_max: BUNDLE_LEN_MAX, owners })

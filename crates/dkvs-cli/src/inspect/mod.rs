@@ -34,6 +34,7 @@ mod top_activity;
 use std::io::Write;
 use std::time::Duration;
 
+use dkvs_browse::Space;
 use tokio::time::timeout;
 
 use self::status::Waited;
@@ -65,11 +66,8 @@ pub(crate) async fn run(
     } else {
         Waited::No
     };
-    if let InspectOp::Explain { key, db: Some(0) } = op {
-        return acceptors::run_in_db0(&Cluster::open_for_registers(common).await?, key, common, out).await;
-    }
-    let db = if let InspectOp::Explain { db, .. } = op { *db } else { None };
-    let cluster = Cluster::open_for(common, db).await?;
+    let db = if let InspectOp::Explain { db, .. } | InspectOp::Largest { db, .. } = op { *db } else { None };
+    let (cluster, space) = Cluster::open_for(common, db).await?;
     let is_about_file = matches!(op, InspectOp::Ring { .. }) && common.servers.is_some();
     if !is_about_file {
         // The list of servers may be old. If no server answers, it is the best there is.
@@ -82,13 +80,15 @@ pub(crate) async fn run(
         InspectOp::Status { .. } => status::run(&cluster.client, waited, out).await,
         InspectOp::Largest { limit, db: None } => largest::run(&cluster.client, *limit, out).await,
         InspectOp::Largest { limit, db: Some(db) } => {
-            largest::bundle::run(&cluster.client, *db, *limit, out).await
+            largest::bundle::run(&cluster.client, *db, space, *limit, out).await
         }
         InspectOp::Top => top_activity::write_json(&cluster.client, out).await,
-        InspectOp::Explain { key, db: None } => explain::run(&cluster, key, common, out).await,
-        InspectOp::Explain { key, db: Some(db) } => {
-            acceptors::run(&cluster.client, *db, key, common, out).await
-        }
+        InspectOp::Explain { key, db } => match (db, space) {
+            (Some(db), Space::Database(stored)) => {
+                acceptors::run(&cluster.client, *db, stored, key, common, out).await
+            }
+            (None, _) | (_, Space::Keys | Space::Items) => explain::run(&cluster, key, common, out).await,
+        },
     }
 }
 

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use dkvs::register::{Db0, RefusalReason, RegisterStatus, Voting};
-use dkvs::{Client, HealthState, Ring, ServerHealth};
+use dkvs::{Client, HealthState, Numbering, Ring, ServerHealth};
 use dkvs_bulk::terminal::{grouped, one_line};
+use dkvs_core::membership::features::NUMBERING_PROTOCOL;
 use futures::future::join_all;
 
 use super::AT_A_GLANCE;
+use super::bundles::BundleKeys;
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -33,27 +35,31 @@ fn commands(status: &RegisterStatus) -> u64 {
     status.done + status.not_done + status.unknown
 }
 
-pub(super) fn is_in_use(status: &RegisterStatus) -> bool {
+fn is_in_use(status: &RegisterStatus) -> bool {
     status.registers + status.tombstones + commands(status) > 0
 }
 
-/// Writes a row for each server, and the mode of Redis database 0. In a large cluster, all that vote share a row.
+/// Writes a row for each server, and what database 0 holds in the old numbering. In a large cluster, all that vote
+/// share a row.
 pub(super) fn write_table(
     ring: &Ring,
     statuses: &[Option<RegisterStatus>],
-    db0: Db0,
+    bundled: &[BundleKeys],
+    numbering: Numbering,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    if db0 == Db0::Quorum && !statuses.iter().flatten().any(is_in_use) {
+    let has_registers_in_db0 = matches!(numbering, Numbering::Old(Db0::Atomic | Db0::Bundle));
+    if !has_registers_in_db0 && !statuses.iter().flatten().any(is_in_use) {
         return Ok(());
     }
     let mut table = vec![HEADING.map(str::to_owned).to_vec()];
     let mut voters = 0;
     let mut sums = [0; HEADING.len() - 2];
-    for (entry, status) in ring.servers().iter().zip(statuses) {
+    for ((entry, status), bundled) in ring.servers().iter().zip(statuses).zip(bundled) {
         let mut row = vec![entry.name.to_string()];
         if let Some(status) = status {
-            let counts = [status.registers, status.tombstones, status.done, status.not_done, status.unknown];
+            let registers = bundled.other_registers(status);
+            let counts = [registers, status.tombstones, status.done, status.not_done, status.unknown];
             if statuses.len() > AT_A_GLANCE && status.voting == Voting::Yes {
                 voters += 1;
                 for (sum, count) in sums.iter_mut().zip(counts) {
@@ -73,7 +79,19 @@ pub(super) fn write_table(
     }
     out.bytes(b"\n")?;
     out.table(&table, &Vec::from_iter(2..HEADING.len()))?;
+    let Numbering::Old(db0) = numbering else { return Ok(()) };
     out.text(format_args!("Redis database 0: {}\n", db0.name()))
+}
+
+/// Says what an upgraded cluster gains by ending its old numbering, once it can.
+pub(super) fn gain_of_renumbering(ring: &Ring) -> Option<String> {
+    let features = ring.features();
+    (features.numbering().is_old() && features.speaks(NUMBERING_PROTOCOL)).then(|| {
+        "the Redis databases 0 to 15 have their old numbering. After 'dkvs-client cluster renumber' each is a bundle \
+         of its own, so that scripts and transactions on several keys work with any Redis URL. --dry-run shows \
+         the new numbers of their keys"
+            .into()
+    })
 }
 
 /// Names the servers that cannot vote on registers yet. After a start, a server waits for the others to confirm that
@@ -97,18 +115,17 @@ pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> O
 
 /// Lists the refused Redis commands by reason. Many libraries swallow those errors, so the user may not see them
 /// elsewhere.
-pub(super) fn refusals(statuses: &[Option<RegisterStatus>], db0: Db0) -> Vec<String> {
+pub(super) fn refusals(statuses: &[Option<RegisterStatus>]) -> Vec<String> {
     let mut counts = BTreeMap::<RefusalReason, BTreeMap<&str, u64>>::new();
     for refusal in statuses.iter().flatten().flat_map(|status| &status.refused_commands) {
         let (command, reason) = refusal.command_and_reason();
         *counts.entry(reason).or_default().entry(command).or_default() += refusal.count;
     }
-    counts.retain(|reason, _| *reason != RefusalReason::QuorumKeys || db0 == Db0::Quorum);
     let remark = |(reason, commands): (RefusalReason, BTreeMap<&str, u64>)| {
         let named: Vec<_> =
             commands.iter().map(|(command, count)| format!("{} ({count})", one_line(command))).collect();
         let refuser = if reason == RefusalReason::QuorumKeys {
-            "Redis database 0 has quorum keys, and has"
+            "the Redis database of the quorum keys has"
         } else {
             "the Redis front ends have"
         };

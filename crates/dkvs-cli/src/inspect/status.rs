@@ -15,7 +15,7 @@ use dkvs_json::{DatacenterJson, ServerJson, secret_in_use};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::bundles::{self, BundleStatus};
+use super::bundles::{self, BundleKeys, BundleStatus};
 use super::peer_remarks::{self, Remark};
 use super::{AT_A_GLANCE, datacenters, registers, remove_column, shared_hosts};
 use crate::args::Common;
@@ -53,6 +53,7 @@ pub(super) struct Answers {
     /// Each server's report, in the ring's order.
     pub(super) reports: Vec<ServerHealth>,
     pub(super) registers: Vec<Option<RegisterStatus>>,
+    pub(super) bundled: Vec<BundleKeys>,
     /// The progress of a membership change; `None` if there is none, or no server answers.
     pub(super) change: Option<String>,
 }
@@ -89,9 +90,9 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let answers = ask_all(client).await;
     let unsettled = if waited == Waited::InVain { unsettled(&answers) } else { None };
-    let Answers { ring, reports, registers, change } = answers;
-    let db0 = client.redis_db0();
-    let bundles = bundles::ask_all(client, &ring, &registers).await;
+    let Answers { ring, reports, registers, bundled, change } = answers;
+    let numbering = client.numbering();
+    let bundles = bundles::ask_all(client, &ring, &bundled).await;
     let mut problems = problems(&ring, &reports);
     if problems.is_empty() {
         problems.extend(unsettled);
@@ -112,9 +113,9 @@ pub(super) async fn run(
     let rows: Vec<_> = names(&ring).zip(reports).collect();
     match out.format() {
         Format::Text | Format::Raw => {
-            write_servers(&ring, &rows, out)?;
+            write_servers(&ring, &rows, &registers, &bundled, out)?;
             datacenters::write_table(&ring, &datacenters, out)?;
-            registers::write_table(&ring, &registers, db0, out)?;
+            registers::write_table(&ring, &registers, &bundled, numbering, out)?;
             bundles::write_table(&bundles, out)?;
             out.finish()?;
             for (name, report) in &rows {
@@ -125,7 +126,9 @@ pub(super) async fn run(
             }
             warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
             let remarks = registers::unconfirmed(&ring, &registers).into_iter();
-            for remark in remarks.chain(registers::refusals(&registers, db0)) {
+            for remark in
+                remarks.chain(registers::refusals(&registers)).chain(registers::gain_of_renumbering(&ring))
+            {
                 note(&remark);
             }
             if let Some(change) = change {
@@ -139,7 +142,7 @@ pub(super) async fn run(
             };
             let servers = rows.into_iter().zip(registers).map(server).collect();
             let has_registers = client.has_registers();
-            let redis_db0 = db0.name();
+            let redis_db0 = numbering.name();
             out.json(&StatusJson {
                 outcome,
                 problems,
@@ -183,7 +186,7 @@ pub(super) async fn await_health(common: &Common) {
 
 /// What `--wait` waits for besides health. After a start or a network partition, servers are healthy a moment before
 /// they vote, and before they see each other as up again.
-fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<String> {
+fn unsettled(Answers { ring, reports, registers, change, .. }: &Answers) -> Option<String> {
     // Registers, items and keys that merge work only once the servers have decided their first view (epoch 1). A
     // cluster of one server needs no view.
     let lacks_view = ring.epoch() == 0 && ring.servers().len() > 1;
@@ -206,10 +209,14 @@ fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<S
 fn write_servers(
     ring: &Ring,
     rows: &[(&ServerName, ServerHealth)],
+    registers: &[Option<RegisterStatus>],
+    bundled: &[BundleKeys],
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let mut table = vec![HEADING.map(str::to_owned).to_vec()];
-    table.extend(ring.servers().iter().zip(rows).map(|(entry, (_, report))| status_row(entry, report)));
+    for (at, (entry, (_, report))) in ring.servers().iter().zip(rows).enumerate() {
+        table.push(status_row(entry, report, registers[at].as_ref(), &bundled[at]));
+    }
     if rows.len() > AT_A_GLANCE {
         table[1..].sort_by_key(|row| row[1] == "up");
     }
@@ -290,10 +297,16 @@ pub(super) async fn ask_all(client: &Client) -> Answers {
     let cluster = if ring.is_changing() { client.cluster().await.ok() } else { None };
     let change = cluster.filter(|status| status.view.new.is_some()).map(|status| under_way(&status));
     let registers = registers::ask_all(client, &ring, &reports).await;
-    Answers { ring, reports, registers, change }
+    let bundled = bundles::count_keys(client, &ring, &registers).await;
+    Answers { ring, reports, registers, bundled, change }
 }
 
-fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
+fn status_row(
+    entry: &ServerEntry,
+    report: &ServerHealth,
+    registers: Option<&RegisterStatus>,
+    bundled: &BundleKeys,
+) -> Vec<String> {
     let datacenter = entry.datacenter().unwrap_or("-").to_owned();
     let mut row = vec![entry.name.to_string(), state(report.health.as_ref().ok()), datacenter];
     if let Ok(status) = &report.status {
@@ -301,8 +314,8 @@ fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
             one_line(&status.version),
             uptime(Duration::from_millis(status.uptime_ms)),
             equal_since(status),
-            grouped(status.keys),
-            grouped(status.bytes),
+            grouped(status.keys + bundled.total()),
+            grouped(status.bytes + registers.map_or(0, |registers| registers.bytes)),
             secret(status),
             report.memory.map_or_else(|| "-".into(), memory),
             status.disk_free.map_or_else(|| "-".into(), |free| part_of(free, report.disk_capacity)),
@@ -412,7 +425,8 @@ mod tests {
     #[test]
     fn a_ring_that_is_only_in_the_file_has_not_settled() {
         let ring = Arc::new(Ring::new(dkvs::servers::parse("a 1 64\nb 1 64", "test").unwrap()));
-        let answers = Answers { ring, reports: Vec::new(), registers: Vec::new(), change: None };
+        let answers =
+            Answers { ring, reports: Vec::new(), registers: Vec::new(), bundled: Vec::new(), change: None };
         assert_eq!(unsettled(&answers).unwrap(), "not all servers have heard from each other yet");
     }
 }

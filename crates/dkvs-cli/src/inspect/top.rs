@@ -19,8 +19,9 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
+use super::bundles::BundleKeys;
 use super::status::{Answers, ask_all, equal_since, problems, risks, state};
-use super::{AT_A_GLANCE, registers, remove_column, top_activity};
+use super::{AT_A_GLANCE, remove_column, top_activity};
 use crate::failure::Failure;
 use crate::output::uptime;
 
@@ -63,6 +64,7 @@ struct Row {
     health: Option<Health>,
     status: Option<Status>,
     registers: Option<RegisterStatus>,
+    bundled: BundleKeys,
     asked: Instant,
     /// Requests per second since the previous answer. `None` after the first answer.
     requests_per_s: Option<f64>,
@@ -147,17 +149,17 @@ impl View {
         }
     }
 
-    fn update(&mut self, Answers { ring, reports, registers, change }: Answers) {
+    fn update(&mut self, Answers { ring, reports, registers, bundled, change }: Answers) {
         self.problems = [problems(&ring, &reports), risks(&ring, &reports)].concat();
         self.change = change;
         let before = std::mem::take(&mut self.rows);
-        let row = |((entry, report), registers): ((&ServerEntry, ServerHealth), _)| {
+        let row = |(((entry, report), registers), bundled): (((&ServerEntry, ServerHealth), _), _)| {
             let name = entry.name.to_string();
             let before = before.iter().find(|row| row.name == name);
             let row = Row::new(name, report.health.ok(), report.status.ok(), registers, before);
-            Row { datacenter: entry.datacenter().map(String::from), ..row }
+            Row { datacenter: entry.datacenter().map(String::from), bundled, ..row }
         };
-        self.rows = ring.servers().iter().zip(reports).zip(registers).map(row).collect();
+        self.rows = ring.servers().iter().zip(reports).zip(registers).zip(bundled).map(row).collect();
     }
 
     /// Reacts to a key. Returns false if it ends the view.
@@ -188,8 +190,8 @@ impl View {
         match self.order {
             // The rows are in the ring's order already.
             SortColumn::Server => {}
-            SortColumn::Keys => rows.sort_by_key(|row| number(row, |status| status.keys)),
-            SortColumn::Bytes => rows.sort_by_key(|row| number(row, |status| status.bytes)),
+            SortColumn::Keys => rows.sort_by_key(|row| Reverse(row.keys())),
+            SortColumn::Bytes => rows.sort_by_key(|row| Reverse(row.bytes())),
             SortColumn::Hints => rows.sort_by_key(|row| number(row, hints)),
             SortColumn::Tick => rows.sort_by_key(|row| number(row, |status| status.longest_turn_us)),
         }
@@ -238,7 +240,7 @@ impl View {
         let rows = self.sorted();
         let mut table = vec![heading.map(str::to_owned).to_vec()];
         table.extend(rows.iter().map(|row| row.cells()));
-        if !rows.iter().filter_map(|row| row.registers.as_ref()).any(registers::is_in_use) {
+        if !rows.iter().any(|row| row.registers() > Some(0)) {
             remove_column(&mut table, "REGISTERS");
         }
         if rows.iter().all(|row| row.datacenter.is_none()) {
@@ -332,7 +334,29 @@ impl Row {
             Some(new as f64 / asked.duration_since(before.asked).as_secs_f64().max(f64::MIN_POSITIVE))
         };
         let requests_per_s = before.and_then(rate);
-        Self { name, datacenter: None, health, status, registers, asked, requests_per_s }
+        Self {
+            name,
+            datacenter: None,
+            health,
+            status,
+            registers,
+            bundled: BundleKeys::default(),
+            asked,
+            requests_per_s,
+        }
+    }
+
+    /// Its copies of quorum keys, and of the keys in bundles.
+    fn keys(&self) -> Option<u64> {
+        Some(self.status.as_ref()?.keys + self.bundled.total())
+    }
+
+    fn registers(&self) -> Option<u64> {
+        Some(self.bundled.other_registers(self.registers.as_ref()?))
+    }
+
+    fn bytes(&self) -> Option<u64> {
+        Some(self.status.as_ref()?.bytes + self.registers.as_ref().map_or(0, |registers| registers.bytes))
     }
 
     fn has_fault(&self) -> bool {
@@ -345,12 +369,13 @@ impl Row {
         let Some(status) = &self.status else { return cells };
         let differing = status.peers.iter().map(|peer| peer.differing_partitions).sum();
         let copied = status.peers.iter().map(|peer| peer.records_moved).sum();
+        let count = |count: Option<u64>| count.map_or_else(|| "-".into(), grouped);
         cells.extend([
             uptime(Duration::from_millis(status.uptime_ms)),
             self.requests_per_s.map_or_else(|| "-".into(), |rate| format!("{rate:.0}")),
-            grouped(status.keys),
-            self.registers.as_ref().map_or_else(|| "-".into(), |status| grouped(status.registers)),
-            grouped(status.bytes),
+            count(self.keys()),
+            count(self.registers()),
+            count(self.bytes()),
             grouped(hints(status)),
             equal_since(status),
             grouped(differing),

@@ -140,7 +140,7 @@ impl Completion {
     }
 }
 
-/// The database whose registers the operation names; `None` if it names quorum keys.
+/// The namespace whose registers the operation names; `None` if it names quorum keys.
 fn database(op: &Command, words: &[String]) -> Option<u8> {
     let option = taking_value(op, "--db")?;
     let mut given =

@@ -77,7 +77,8 @@ fn check_space(view: &View, next: &View, standings: &Standings, bundles: &Bundle
                 format!("{name} has room for {} MiB, and {} MiB would come", free >> 20, coming >> 20);
             if let Some((bundle, len)) = gained.iter().max_by_key(|(_, len)| len) {
                 let mib = (*len * BUNDLE_DISK_FACTOR) >> 20;
-                reason += &format!(", of which the bundle of Redis database {} needs {mib} MiB", bundle[0]);
+                let (db, _) = view.features().numbering().shown(bundle);
+                reason += &format!(", of which the bundle of Redis database {db} needs {mib} MiB");
             }
             return Err(reason);
         }

@@ -33,7 +33,7 @@ pub struct Activity {
 /// A key with many operations in the last seconds.
 #[derive(Debug)]
 pub struct BusyKey {
-    /// The key's namespace.
+    /// The key's space. A database has the number by which users know it.
     pub space: KeySpace,
     /// The key, or a prefix of it.
     pub key: Bytes,
@@ -51,7 +51,7 @@ impl BusyKey {
         (self.per_minute as f64 / 6.0).round() / 10.0
     }
 
-    /// The name of the key's namespace: `keys`, `items`, or the number of its database.
+    /// The name of the key's space: `keys`, `items`, or the number of its database.
     #[must_use]
     pub fn space_name(&self) -> String {
         match self.space {
@@ -91,7 +91,14 @@ impl Driver {
             join_all(servers().map(|server| timeout(time_max, self.activity_on(&snapshot, server)))).await;
         let named =
             servers().zip(reports).map(|(server, report)| (snapshot.name(server), report.ok().flatten()));
-        Activity::of(named.collect())
+        let mut activity = Activity::of(named.collect());
+        // Servers count under stored numbers, which are the same in every view.
+        for key in &mut activity.busiest {
+            if let KeySpace::Database(db) = &mut key.space {
+                *db = snapshot.ring.features().numbering().number_of_stored(*db);
+            }
+        }
+        activity
     }
 
     async fn activity_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<ActivityReport> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::ring::position::Partition;
@@ -12,6 +13,7 @@ use dkvs_proto::message::register::RegisterCounts;
 use tokio::time::timeout;
 
 use crate::driver::Driver;
+use crate::routing::snapshot::Snapshot;
 
 const PARTITIONS: u32 = 1 << 16;
 
@@ -23,12 +25,7 @@ impl Driver {
         if !snapshot.ring.features().has_met() {
             return None;
         }
-        let ask = |server| async move {
-            let answer =
-                timeout(time_max, self.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
-            if let Ok(Ok(AdminAnswer::RegisterCounts(counts))) = answer { Some(counts) } else { None }
-        };
-        let servers = join_all(snapshot.ring.servers().indices().map(ask)).await;
+        let servers = self.counts_of_all(snapshot, time_max).await;
         let mut sizes = estimate(&servers, snapshot.ring.copies())?;
         for db in BUNDLES {
             // The first owner that is up is the bundle's proposer, so its copy is the newest.
@@ -37,6 +34,30 @@ impl Driver {
             sizes.push(counts.map_or(0, |counts| counts.of(db)));
         }
         Some(sizes)
+    }
+
+    /// The namespaces and bundles that may have keys, in the order of their numbers. It takes one request for each
+    /// server. If one has no complete counts within `time_max`, or without the role admin, it returns them all.
+    pub async fn databases_with_keys(&self, time_max: Duration) -> Vec<Keyspace> {
+        let snapshot = &self.snapshot();
+        let features = snapshot.ring.features();
+        let servers =
+            if features.has_met() { self.counts_of_all(snapshot, time_max).await } else { vec![None] };
+        let may_have_keys = |keyspace: &Keyspace| {
+            let lacks =
+                |counts: &RegisterCounts| counts.partitions == PARTITIONS && counts.of(keyspace.db()) == 0;
+            *keyspace != Keyspace::Quorum && !servers.iter().all(|counts| counts.as_ref().is_some_and(lacks))
+        };
+        features.numbering().databases().map(|(_, keyspace)| keyspace).filter(may_have_keys).collect()
+    }
+
+    async fn counts_of_all(&self, snapshot: &Snapshot, time_max: Duration) -> Vec<Option<RegisterCounts>> {
+        let ask = |server| async move {
+            let answer =
+                timeout(time_max, self.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
+            if let Ok(Ok(AdminAnswer::RegisterCounts(counts))) = answer { Some(counts) } else { None }
+        };
+        join_all(snapshot.ring.servers().indices().map(ask)).await
     }
 
     /// The numbers of keys in one server's copies. `None` if the server does not report them. Needs the role admin.

@@ -22,6 +22,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use dkvs_commands::{Class, Collection, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::numbering::NoNamespace;
 use dkvs_core::register::bundle::{BUNDLES, is_bundle};
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::register::{DATABASES, Kind, Value, name_of};
@@ -259,9 +260,7 @@ impl std::fmt::Debug for RegisterDriver {
 }
 
 pub(crate) fn check_db(db: u8) -> Result<(), Error> {
-    let usage =
-        || Error::Usage(format!("the namespace of a register is from 0 to {}, not {db}", DATABASES - 1));
-    if db < DATABASES { Ok(()) } else { Err(usage()) }
+    if db < DATABASES { Ok(()) } else { Err(Error::Usage(NoNamespace(Some(db)).to_string())) }
 }
 
 fn found(version: Option<u64>) -> String {

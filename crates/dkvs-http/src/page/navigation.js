@@ -66,7 +66,10 @@ function visitKey(space, key) {
   $('opened').scrollIntoView({ block: 'nearest' });
 }
 
-const namedSpace = () => SPACES.find(space => space === new URLSearchParams(location.search).get('db'));
+function namedSpace() {
+  const name = new URLSearchParams(location.search).get('db');
+  return name === QUORUM_DATABASE ? 'keys' : SPACES.find(space => space === name);
+}
 
 /** Sets the controls of the search as the address says. Returns whether one of them has changed. */
 function restoreSearch() {

@@ -122,13 +122,14 @@ function machineAndRelease(report) {
   return dotted(memoryUse(report), disk, `release ${version}`, commit && `commit ${commit}`);
 }
 
-/** An owner that does not vote may still lack its copy of a bundle. */
+/** A bundle counts as its keys, and not as a register. An owner that does not vote may still lack its copy. */
 function holdings({ server, keys, bytes: keyBytes, registers: status }, bundles) {
   const { registers = 0, bytes: registerBytes = 0, voting } = status ?? {};
-  const bundled = voting === 'yes' ? sum(bundles.filter(({ owners }) => owners.includes(server)), bundle => bundle.keys) : 0;
+  const held = voting === 'yes' ? bundles.filter(({ owners }) => owners.includes(server)) : [];
+  const others = registers - held.length;
   const counted = (count, one) => `${short(count)} ${one}${count === 1 ? '' : 's'}`;
-  return dotted(counted(keys, 'quorum key'), registers && counted(registers, 'register'),
-    bundled && `${counted(bundled, 'key')} in bundles`, bytes(keyBytes + registerBytes));
+  return dotted(counted(keys + sum(held, bundle => bundle.keys), 'key'), others > 0 && counted(others, 'register'),
+    bytes(keyBytes + registerBytes));
 }
 
 function showServer(name, report, reports, bundles) {

@@ -1,7 +1,17 @@
 // Lets the user choose a space: the quorum keys, the partition keys of items, or a database. Each has its own names.
 
-const FIRST_BUNDLE = 16;
-const DATABASES = Array.from({ length: 32 }, (_, db) => String(db));
+/**
+ * @param {number} first
+ * @param {number} length
+ */
+const numbersFrom = (first, length) => Array.from({ length }, (_, place) => String(first + place));
+
+const REDIS_DATABASES = numbersFrom(0, 32);
+/** In the old numbering of an upgraded cluster, the databases below this one are other names for registers and quorum keys. */
+const FIRST_OLD_BUNDLE = 16;
+const QUORUM_DATABASE = '100';
+const REGISTER_DATABASES = numbersFrom(101, 16);
+const DATABASES = [...REDIS_DATABASES, ...REGISTER_DATABASES];
 const SPACES = ['keys', 'items', ...DATABASES];
 
 const overviewRequests = new Latest();
@@ -16,31 +26,34 @@ let chosenSpace = null;
 const isDatabase = space => DATABASES.includes(space);
 
 /** @param {Space} space */
-const isBundle = space => Number(space) >= FIRST_BUNDLE;
+function isBundle(space) {
+  const db0 = overview?.redis_db0;
+  return REDIS_DATABASES.includes(space) && (db0 === 'own' || Number(space) >= FIRST_OLD_BUNDLE || space === '0' && db0 === 'bundle');
+}
 
 /** @param {Space} space */
 const spaceName = space => ({ keys: 'Quorum keys', items: 'Items' })[space] ?? `Database ${space}`;
 
 /** @returns {Space} The space that a Redis client sees as its database 0. */
-const redisDefault = () => ({ atomic: '0', bundle: String(FIRST_BUNDLE) })[overview?.redis_db0 ?? ''] ?? 'keys';
+const redisDefault = () => ['own', 'atomic', 'bundle'].includes(overview?.redis_db0 ?? '') ? '0' : 'keys';
 
 const usedDatabases = () => (overview?.databases ?? []).map(({ db }) => String(db));
 
 /** @param {Space} space */
 function spaceNote(space) {
   if (space === 'items') return 'Partition keys, each with its items in order. Redis clients do not see them.';
-  const what = space === 'keys' ? 'Values, and counters, sets and hashes that merge.'
+  const hasQuorumKeys = space === 'keys' || space === '0' && overview?.redis_db0 === 'quorum';
+  const what = hasQuorumKeys ? 'Values, and counters, sets and hashes that merge.'
     : isBundle(space) ? 'The keys of one bundle, which live and change together.'
     : 'Registers, collections and locks.';
-  const numbers = [space === redisDefault() && '0', Number(space) > 0 && space].filter(Boolean);
-  return numbers.length ? `${what} Redis clients see them in database ${numbers.join(' and ')}.`
-    : `${what} Redis clients do not see them: their database 0 is under “${spaceName(redisDefault())}”.`;
+  const number = space !== 'keys' ? space : overview?.redis_db0 === 'quorum' ? `0 and ${QUORUM_DATABASE}` : QUORUM_DATABASE;
+  return `${what} Redis clients see them in database ${number}.`;
 }
 
 /** @param {Space} space */
 function spaceButton(space) {
   const count = overview?.databases?.find(({ db }) => String(db) === space)?.keys;
-  const facts = dotted(count && `~${short(count)}`, overview && space === redisDefault() && 'Redis db 0');
+  const facts = dotted(count && `~${short(count)}`, space === 'keys' && overview?.redis_db0 === 'quorum' && 'Redis db 0');
   const button = make('button', { 'data-id': space, 'aria-pressed': space === chosenSpace }, spaceName(space));
   if (facts) button.append(' ', make('small', count ? { title: `About ${plural(count, 'key')}` } : {}, facts));
   button.onclick = () => visitSpace(space);
@@ -82,8 +95,8 @@ function clearSpaces() {
 const spaceOption = space => make('option', { value: space }, spaceName(space));
 
 $('db').append(
-  make('optgroup', { label: 'Registers' }, ...DATABASES.slice(0, FIRST_BUNDLE).map(spaceOption)),
-  make('optgroup', { label: 'Bundles' }, ...DATABASES.slice(FIRST_BUNDLE).map(spaceOption)));
+  make('optgroup', { label: 'Redis databases' }, ...REDIS_DATABASES.map(spaceOption)),
+  make('optgroup', { label: 'Registers' }, ...REGISTER_DATABASES.map(spaceOption)));
 $('db').onchange = () => visitSpace(field('db').value);
 // The menu is reset only when it loses the focus, because the arrow keys go on from the chosen option.
 $('db').onblur = () => { field('db').value = ''; };

@@ -78,6 +78,6 @@ pub enum KeySpace {
     Keys,
     /// The partition keys of items.
     Items,
-    /// The registers of a database, or the keys of a bundle.
+    /// The registers of a namespace, or the keys of a bundle. Servers report their stored number.
     Database(u8),
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use dkvs_core::numbering::Numbering;
 use dkvs_storage::Keyspace;
 
 /// A check that is under way.
@@ -184,9 +185,9 @@ impl fmt::Display for Finding {
                 write!(f, "part of the list of values that expire cannot be read: {reason}")
             }
             Self::DamagedRegister { name } => {
-                let db = name.first().unwrap_or(&0);
-                let key = name.slice(name.len().min(1)..);
-                write!(f, "database {db}, register {}: corrupt", text(&key))
+                // A check knows no view, but these numbers are right in the old numbering too.
+                let (db, key) = Numbering::Bundles.shown(name);
+                write!(f, "database {db}, register {}: corrupt", text(&name.slice_ref(key)))
             }
             Self::RegistersUnreadable { keyspace, reason } => {
                 write!(f, "part of the keyspace {} cannot be read: {reason}", keyspace.name())

@@ -3,6 +3,7 @@
 
 use std::sync::Mutex;
 
+use dkvs_core::numbering::Numbering;
 use dkvs_proto::message::front_end::LongStepReport;
 use tokio::time::Instant;
 
@@ -17,6 +18,8 @@ pub(crate) const KILLED: Failure =
 pub(crate) struct KillSwitch {
     pub(crate) id: u64,
     pub(crate) db: u8,
+    /// The numbering in which the log names `db`.
+    numbering: Numbering,
     /// `None` for a command, or a `MULTI` without a script. Those end by themselves, and cannot be killed.
     script_sha: Option<String>,
     may_write: bool,
@@ -34,10 +37,11 @@ enum StepState {
 }
 
 impl KillSwitch {
-    pub(crate) fn new(id: u64, db: u8, transaction: &Transaction) -> Self {
+    pub(crate) fn new(id: u64, db: u8, numbering: Numbering, transaction: &Transaction) -> Self {
         Self {
             id,
             db,
+            numbering,
             script_sha: transaction.script_sha().map(str::to_owned),
             may_write: transaction.may_write(),
             began: Instant::now(),
@@ -60,7 +64,7 @@ impl KillSwitch {
         let mut state = lock(&self.state);
         if self.script_sha.is_some() && *state == StepState::Running {
             tracing::warn!(
-                db = self.db,
+                db = self.numbering.number_of_stored(self.db),
                 script = self.script_sha,
                 "SCRIPT KILL has ended a script, without an effect"
             );

@@ -1,8 +1,8 @@
 //! Status and repair of registers, for operators: what a cluster and its servers report about them.
 
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::membership::view::Features;
-use dkvs_core::numbering::Db0;
-use dkvs_core::register::bundle::BUNDLES;
+use dkvs_core::numbering::{Db0, NoDatabase};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_driver::admin::request::{ServerRef, nonsense};
@@ -63,7 +63,8 @@ impl Client {
 
     /// One server's promise and state for a register. It changes nothing. Needs the role admin.
     ///
-    /// In the databases 16 to 31 every key stands for the one register of its bundle.
+    /// `db` is the number of a Redis database, so the namespace 1 is database 101. In a bundle, every key stands for
+    /// its one register.
     ///
     /// # Errors
     /// [`Error::Connect`] if the server does not answer.
@@ -73,12 +74,18 @@ impl Client {
         db: u8,
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
-        let register =
-            if BUNDLES.contains(&db) { self.driver.bundle(db) } else { self.driver.any_register(db, key) };
         let deadline = Instant::now() + self.timeout();
-        register.check()?;
         let (mut snapshot, mut server) = self.driver.find(server.into()).await?;
-        self.driver.with_registers(deadline).await?;
+        let numbering = self.driver.with_registers(deadline).await?.ring.features().numbering();
+        let register = match numbering.keyspace(db) {
+            Some(Keyspace::Bundle(stored)) => self.driver.bundle(stored),
+            Some(Keyspace::Registers(namespace)) => self.driver.register(namespace, key),
+            Some(Keyspace::Quorum) => {
+                return Err(Error::Usage(format!("database {db} has quorum keys: use Client::explain")));
+            }
+            None => return Err(Error::Usage(NoDatabase.to_string())),
+        };
+        register.check()?;
         loop {
             let request =
                 AdminRequest::ExplainRegister { ring: snapshot.ring.id(), name: register.name.clone() };

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::register::Kind;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_driver::error::{Error, OwnerReport, no_server};
@@ -30,9 +31,9 @@ pub struct LargestCollections {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LargeCollection {
-    /// The collection's database.
+    /// The number of the collection's Redis database.
     pub db: u8,
-    /// The collection's key.
+    /// The collection's key. For a bundle, it is the number of its database.
     pub key: Bytes,
     /// The collection's type.
     pub kind: Kind,
@@ -70,18 +71,20 @@ impl Client {
                 return Err(Error::Unavailable(no_server(reports, start)));
             }
             let unanswered = reports.into_iter().map(|(server, _)| server).collect();
-            Ok(LargestCollections { collections: merged(sizes), unanswered })
+            Ok(LargestCollections { collections: merged(sizes, self.numbering()), unanswered })
         })
     }
 }
 
 /// Merges the servers' lists. If the owners of a collection differ, the largest size wins.
-fn merged(mut sizes: Vec<CollectionSize>) -> Vec<LargeCollection> {
+fn merged(mut sizes: Vec<CollectionSize>, numbering: Numbering) -> Vec<LargeCollection> {
     sizes.sort_by_key(|size| Reverse(size.len));
     let mut seen = BTreeSet::new();
     sizes.retain(|size| seen.insert(size.name.clone()));
     let named = |CollectionSize { name, kind, len }| {
-        Some(LargeCollection { db: *name.first()?, key: name.slice(1..), kind, len })
+        let (db, key) = numbering.shown(&name);
+        let key = if kind == Kind::BUNDLE { db.to_string().into() } else { name.slice_ref(key) };
+        LargeCollection { db, key, kind, len }
     };
-    sizes.into_iter().filter_map(named).take(LARGEST_MAX).collect()
+    sizes.into_iter().map(named).take(LARGEST_MAX).collect()
 }

@@ -10,8 +10,8 @@
 //! # Ok(())
 //! # }
 //! ```
-//! Registers live in 16 databases, apart from the quorum keys. Redis clients reach them with `SELECT`. There is no N, R
-//! or W to choose: each operation needs a majority of the key's owners, and each change is synced.
+//! Registers live in 16 namespaces, apart from the quorum keys. Redis clients reach the namespace 1 with `SELECT 101`.
+//! There is no N, R or W to choose: each operation needs a majority of the key's owners, and each change is synced.
 //!
 //! A change has three outcomes: done (`Ok`), nothing done, or [unknown](RegisterError::is_unknown). The client retries
 //! it at other owners until its timeout, and it takes effect at most once. To retry it safely after an unknown outcome
@@ -58,8 +58,8 @@ pub struct Register {
 }
 
 impl Client {
-    /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
-    /// default. The key may be empty.
+    /// The register with this key in the namespace `db`, from 0 to 15. Redis clients find the namespaces 1 to 15 in the
+    /// databases 101 to 115, and the namespace 0 in 116. The key may be empty.
     pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register {
         Register { driver: self.driver.register(db, key) }
     }

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::io::Write;
 
 use dkvs::Client;
-use dkvs::register::{BUNDLES, Db0};
+use dkvs::register::BUNDLES;
+use dkvs_browse::Space;
 use dkvs_bulk::terminal::{Progress, aligned, grouped, note, shell_word};
 use dkvs_commands::ReadableBytes;
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
@@ -30,16 +31,21 @@ struct Contents {
 pub(in crate::inspect) async fn run(
     client: &Client,
     db: u8,
+    space: Space,
     count: u8,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let db = if db == 0 && client.redis_db0() == Db0::Bundle { BUNDLES.start } else { db };
-    if !BUNDLES.contains(&db) {
-        return Err(Failure::Usage(format!(
-            "database {db} is no bundle, as 16 to 31 are. Without --db, this lists the largest collections of all"
-        )));
-    }
-    let contents = Contents::read(client, db, count.into()).await?;
+    let stored = match space {
+        Space::Database(stored) if BUNDLES.contains(&stored) => stored,
+        Space::Keys | Space::Items | Space::Database(_) => {
+            let first = if client.numbering().is_old() { BUNDLES.start } else { 0 };
+            return Err(Failure::Usage(format!(
+                "database {db} is no bundle, as {first} to 31 are. Without --db, this lists the largest collections \
+                 of all"
+            )));
+        }
+    };
+    let contents = Contents::read(client, db, stored, count.into()).await?;
     match out.format() {
         Format::Json => out.json(&contents.json()),
         Format::Text | Format::Raw => contents.write(out),
@@ -48,8 +54,8 @@ pub(in crate::inspect) async fn run(
 
 impl Contents {
     /// Keeps the `count` largest keys and prefixes.
-    async fn read(client: &Client, db: u8, count: usize) -> Result<Self, Failure> {
-        let mut sizes = KeySizes::of(client.driver().bundle(db).open().await?);
+    async fn read(client: &Client, db: u8, stored: u8, count: usize) -> Result<Self, Failure> {
+        let mut sizes = KeySizes::of(client.driver().bundle(stored).open().await?);
         let len = sizes.bundle_len;
         let mut progress = Progress::new(Some(len));
         let mut keys = Vec::new();

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::register::name_of;
 use dkvs_proto::message::register::RegisterCounts;
@@ -20,6 +21,10 @@ pub(super) struct BundleSize {
 }
 
 impl Registers {
+    pub(super) fn numbering(&self) -> Numbering {
+        self.owners.peers.ring.features().numbering()
+    }
+
     /// Counts the registers of each database, and the keys of each bundle.
     pub(crate) async fn counts(&self) -> RegisterCounts {
         let mut counts = self.owners.replica.register_counts();
@@ -30,7 +35,7 @@ impl Registers {
         counts
     }
 
-    /// The bundles that this server owns and holds, in the order of their databases.
+    /// The bundles that this server owns and holds, in the order of their stored numbers.
     pub(super) async fn bundle_sizes(&self) -> Vec<BundleSize> {
         let mut sizes = Vec::new();
         for db in BUNDLES {

@@ -41,6 +41,7 @@ pub(crate) struct RegisterMetrics {
     pub(super) backlog_bytes: Budget,
     pulled_bytes: AtomicU64,
     largest: Mutex<Largest>,
+    /// The bundles, under the numbers by which users know them.
     bundles: Mutex<Vec<BundleSize>>,
 }
 
@@ -183,7 +184,10 @@ impl Registers {
             let Totals { keys, tombstones, .. } = self.owners.replica.register_totals();
             self.metrics.registers.store(keys, Ordering::Relaxed);
             self.metrics.tombstones.store(tombstones, Ordering::Relaxed);
-            let bundles = self.bundle_sizes().await;
+            let mut bundles = self.bundle_sizes().await;
+            for bundle in &mut bundles {
+                bundle.db = self.numbering().number_of_stored(bundle.db);
+            }
             *self.metrics.bundles.lock().unwrap_or_else(PoisonError::into_inner) = bundles;
             sleep(PUBLISH_PAUSE).await;
         }

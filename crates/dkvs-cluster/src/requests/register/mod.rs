@@ -241,6 +241,8 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), Refusal> {
             Err(Refusal::TooLong { what: "key".into(), len: key.len() as u64, len_max: KEY_LEN_MAX as u64 })
         }
         Some((db, _)) if *db < DATABASES || is_bundle(name) => Ok(()),
-        Some(_) | None => Err(Refusal::Invalid(format!("registers are in databases 0 to {}", DATABASES - 1))),
+        Some(_) | None => {
+            Err(Refusal::Invalid(format!("registers are in the namespaces 0 to {}", DATABASES - 1)))
+        }
     }
 }

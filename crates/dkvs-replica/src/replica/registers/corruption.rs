@@ -11,6 +11,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::register::acceptor::Promises;
 use dkvs_core::register::{Ballot, Round};
 use dkvs_proto::register::Accepted;
@@ -73,8 +74,9 @@ impl Replica {
         if listed.is_some() {
             return;
         }
-        let db = name.first();
-        let key = String::from_utf8_lossy(name.get(1..).unwrap_or_default());
+        // A replica knows no view, but these numbers are right in the old numbering too.
+        let (db, key) = Numbering::Bundles.shown(name);
+        let key = String::from_utf8_lossy(key);
         tracing::error!(
             db,
             ?key,

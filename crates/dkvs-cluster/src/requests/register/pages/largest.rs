@@ -32,7 +32,7 @@ impl Registers {
         for CollectionSize { name, len, .. } in
             self.owners.replica.largest_collections(BUNDLES.len() + 1).await?
         {
-            let Some((&db, key)) = name.split_first() else { continue };
+            let (db, key) = self.numbering().shown(&name);
             if !is_bundle(&name) {
                 found.push(Largest::of(db, key, len, limits.collection_len_max));
                 continue;

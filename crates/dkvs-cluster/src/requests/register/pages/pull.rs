@@ -109,8 +109,8 @@ impl Registers {
             let repair = async { self.pull(&*self.owners.replica.pin_lost(name, *id)?, || true).await };
             failed += usize::from(repair.await.is_err());
         }
-        let db = name.first();
-        let key = String::from_utf8_lossy(name.get(1..).unwrap_or_default());
+        let (db, key) = self.numbering().shown(name);
+        let key = String::from_utf8_lossy(key);
         if failed == 0 {
             tracing::warn!(db, ?key, pages = lost.len(), "corrupt pages of a collection were repaired");
         } else {
