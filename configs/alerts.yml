@@ -114,16 +114,6 @@ groups:
           description: >-
             Too few servers have confirmed that its disk has all its votes. Start those that dkvs-client status names.
 
-      # The servers differ for a while when they are restarted one by one with a new setting.
-      - alert: DkvsDb0Differs
-        expr: dkvs_health{state="db0_differs"} == 1
-        for: 5m
-        labels: { severity: page }
-        annotations:
-          summary: "{{ $labels.server }} refuses Redis database 0"
-          description: >-
-            Its redis_db0 differs from the mode of the cluster. Give all servers the same redis_db0, and restart them.
-
       - alert: DkvsServerHasLeft
         expr: dkvs_health{state="left"} == 1
         for: 1h
@@ -186,7 +176,7 @@ groups:
           description: >-
             From 30 GiB on it refuses new work with OOM. 'dkvs-client largest --db {{ $labels.db }}' shows the keys and
             prefixes that fill it, such as a queue's finished jobs or its stream of events. Delete or trim them, or
-            move a program to another of the databases 16 to 31.
+            move a program to another Redis database.
 
       - alert: DkvsCacheCannotEvict
         expr: dkvs_eviction_stuck == 1

@@ -21,6 +21,7 @@ mod cluster {
     mod changes_tier1;
     pub(crate) mod inspection_helpers;
     mod inspection_tier1;
+    mod numbers_tier1;
 }
 
 mod collections {

@@ -30,6 +30,7 @@ async fn each_kind_opens_and_wrong_requests_say_what_to_change() {
     let commands = "SELECT 16; XADD s 1-1 f v; XADD s 2-1 f w; XGROUP CREATE s lag 0; \
                     XREADGROUP GROUP lag c COUNT 1 STREAMS s >; ZADD z inf m; SET \"\" empty PXAT 4102444800000";
     RawClient::connect(redis).await.last(commands).await;
+    RawClient::connect(redis).await.last("SELECT 2; SET low v").await;
     let long = "€".repeat(30_000);
     for (request, body) in [
         ("PUT keys/~2E~2E?escape=tilde", &b"one"[..]),
@@ -51,7 +52,11 @@ async fn each_kind_opens_and_wrong_requests_say_what_to_change() {
     let group = json!({ "name": "lag", "consumers": 1, "pending": 1, "last_delivered": "1-1", "lag": 1 });
     let siblings = json!({ "key": "..", "kind": "string", "bytes": 4, "count": 2, "has_more": false, "expires_ms": null });
     for (path, field, expected) in [
-        ("browse", "/databases", json!([{ "db": 1, "keys": 1 }, { "db": 16, "keys": 3 }])),
+        (
+            "browse",
+            "/databases",
+            json!([{ "db": 2, "keys": 1 }, { "db": 16, "keys": 3 }, { "db": 101, "keys": 1 }]),
+        ),
         ("browse/keys?prefix=.", "/keys", json!([siblings])),
         ("browse/keys/value?key=..", "/values/0/value", json!({ "base64": "/w==" })),
         ("browse/keys/value?key=..", "/values/1/value", json!("one")),
@@ -66,21 +71,29 @@ async fn each_kind_opens_and_wrong_requests_say_what_to_change() {
         ("browse/keys/value?key=s&element=te", "/elements", json!([])),
         ("browse/items", "/keys/0/key", json!({ "base64": "/w==" })),
         ("browse/items/value?key=%FF", "/items/0/values/0/value", json!("v")),
-        ("browse/1/value?key=job", "/contenders/0/label", json!("ada l")),
-        ("browse/1/value?key=job", "/contenders/1/label", json!("bob")),
+        ("browse/101/value?key=job", "/contenders/0/label", json!("ada l")),
+        ("browse/101/value?key=job", "/contenders/1/label", json!("bob")),
         ("browse/16/value?key=", "/expires_ms", json!(4_102_444_800_000_u64)),
         ("browse/16/value?key=z", "/elements", json!([["m", "inf"]])),
         ("browse/16/value?key=s&limit=1", "/next", json!("2-1")),
         ("browse/16/value?key=s&cursor=2-1", "/entries/0/fields", json!([["f", "w"]])),
         ("browse/16/value?key=s", "/groups", json!([group])),
         ("browse/17", "/keys", json!([])),
-        ("browse/2/value?key=job", "/kind", json!("not_found")),
+        ("browse", "/redis_db0", json!("own")),
+        ("browse/2", "/keys/0/key", json!("low")),
+        ("browse/100/value?key=n", "/kind", json!("counter")),
+        ("explain?key=low&db=2", "/acceptors/0/accepted/type", json!("bundle")),
+        ("explain?key=n&db=100", "/owners/0/state", json!("up")),
+        ("status", "/bundles/0/db", json!(2)),
+        ("browse/1/value?key=job", "/kind", json!("not_found")),
         ("explain?key=s&db=16", "/agree", json!(true)),
     ] {
         eventually(path, async || (get(path).json().pointer(field) == Some(&expected)).then_some(())).await;
     }
     for (path, advice) in [
         ("browse/32", "from 0 to 31"),
+        ("explain?key=k&db=34", "from 100 to 116"),
+        ("registers/101/k", "give the namespace 1"),
         ("browse/keys?limit=201", "from 1 to 200"),
         ("browse/keys?cursor=!", "`next` of the page before"),
         ("browse/keys?key=k", "add /value"),
@@ -92,7 +105,7 @@ async fn each_kind_opens_and_wrong_requests_say_what_to_change() {
         ("browse/keys/value?key=s&pattern=*", "are for lists"),
         ("browse/keys/value?key=s&reverse=maybe", "neither true nor false"),
         ("browse/keys/value?key=n&element=f", "a counter has no named elements"),
-        ("browse/1/value?key=job&element=f", "a lock has no named elements"),
+        ("browse/101/value?key=job&element=f", "a lock has no named elements"),
         ("browse/16/value?key=s&element=%FF", "by its id"),
         ("explain?key=", "the key is empty"),
     ] {
@@ -122,11 +135,11 @@ async fn patterns_find_keys_and_keys_open_in_reverse_or_at_one_element() {
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, redis, front_end) = start(directory.path()).await;
     let mut redis = RawClient::connect(redis).await;
-    for db in [0, 1, 16] {
+    for db in [100, 101, 0] {
         let commands = "SET u:1:s v; SET u:2:s v; SET u:3:s v; SET u:10:s v; SET u:1:c v; SET u* v";
         redis.last(&format!("SELECT {db}; {commands}")).await;
     }
-    for space in ["keys", "1", "16"] {
+    for space in ["keys", "101", "0"] {
         for (pattern, expected) in [
             ("u:*:s", "u:10:s u:1:s u:2:s u:3:s"),
             ("u:%3F:[^s]", "u:1:c"),
@@ -141,7 +154,7 @@ async fn patterns_find_keys_and_keys_open_in_reverse_or_at_one_element() {
         }
     }
 
-    for db in [1, 16] {
+    for db in [101, 16] {
         let commands = "RPUSH l a b c d e; ZADD z 1 a 2 b 3 c 4 d 5.5 e; HSET h f v g w; SADD m a b; \
                         XADD x 1-0 f v; XADD x 2-0 f v; XADD x 2-1 f v; XADD x 2-2 f v; XADD x 3-0 f v";
         redis.last(&format!("SELECT {db}; {commands}")).await;

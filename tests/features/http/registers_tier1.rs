@@ -22,7 +22,7 @@ fn a_change_is_made_only_if_its_precondition_holds() {
     assert_eq!((version(&got, 200), &*got.body), (first, &b"\xFFone"[..]));
     let head = ask(c, "HEAD 1/k", &[], b"");
     assert_eq!((version(&head, 200), head.header("content-length"), head.body.len()), (first, "4", 0));
-    assert_eq!(ask(c, "GET 2/k", &[], b"").status, 404, "each database has its own keys");
+    assert_eq!(ask(c, "GET 2/k", &[], b"").status, 404, "each namespace has its own keys");
     assert_eq!(http(c, "GET /v2/keys/k", &[], b"").status, 404);
 
     let (tag, weak, list) =

@@ -41,7 +41,7 @@ fn each_increment_counts_once_even_if_it_is_repeated_at_another_front_end() {
     let taken = ask(a, "POST 1/n?add=-10&ttl=3600", &[], b"");
     assert_eq!(taken.body, b"20");
 
-    let explained = wait_for(a, "/v2/explain/n?db=1", |explained| explained["agree"] == true);
+    let explained = wait_for(a, "/v2/explain/n?db=101", |explained| explained["agree"] == true);
     let accepted = &explained["acceptors"][2]["accepted"];
     assert_eq!(
         (&accepted["version"], &accepted["type"]),
@@ -60,7 +60,7 @@ fn each_increment_counts_once_even_if_it_is_repeated_at_another_front_end() {
         registers(status, "voting") == ["yes"; 3] && registers(status, "registers") == [1; 3]
     });
     assert!(registers(&status, "done").iter().filter_map(Value::as_u64).sum::<u64>() >= 31, "{status}");
-    assert_eq!(status["redis_db0"], "quorum");
+    assert_eq!(status["redis_db0"], "own");
 
     for request in ["PUT 1/a/b%20c", "PUT 1/%FF", "PUT 2/other", "PUT 1/gone", "DELETE 1/gone"] {
         assert_eq!(ask(a, request, &[], b"").status, 204, "{request}");

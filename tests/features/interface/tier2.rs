@@ -99,6 +99,13 @@ fn flags_and_settings_stay() {
     check_equal("flags.txt", &names);
 }
 
+/// The command lines of release 0.5.0 have it, although the help does not.
+#[test]
+fn the_hidden_flag_redis_db0_is_accepted() {
+    let (version, error) = run(Path::new("."), "dkvs-server --redis-db0 bundle --version");
+    assert!(version.contains(env!("CARGO_PKG_VERSION")), "{error}");
+}
+
 /// Three servers, and the HTTP and Redis addresses of the first.
 fn start(directory: &Path) -> (Fleet, SocketAddr, SocketAddr) {
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, "");
@@ -178,14 +185,15 @@ const COMMANDS: &str = "put --json text value; put --json --ttl 1h bytes @bytes;
     cat --json text text both; substr --json text 0 1 part; find --json text text; keys --json; keys --json --count; \
     export -; export --json all.jsonl; import --json twins.jsonl; dump-ring --json; ring --json; ring --json text; \
     register set --json --ttl 1h lock me; register get --json lock; register add --json n; register delete --json n; \
-    register set --json --if-absent lock me; explain --db 1 --json lock; status --json; explain --json text; \
-    explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; bench --json --ops 20 --keys 5; \
+    register set --json --if-absent lock me; explain --db 101 --json lock; status --json; explain --json text; \
+    explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; \
+    cluster renumber --dry-run --json; bench --json --ops 20 --keys 5; \
     counter add --json hits; counter get --json hits; members add --json cart tea; members get --json cart; \
     hash add --json sold tea 1; hash get --json sold; item put --json room first hello; item range --json room; \
     keys --json --long; largest --json; largest --json --db 16";
 
 const REQUESTS: &str = "/health /ready /v2/status /v2/ring /v2/ring?key=text /v2/explain/text /v2/explain/bytes \
-    /v2/keys/none /v2/keys/text?r=3 /v2/explain/lock?db=1 \
+    /v2/keys/none /v2/keys/text?r=3 /v2/explain/lock?db=101 \
     /v2/keys/twins /v2/registers/1 /v2/counters/hits /v2/sets/cart /v2/hashes/sold /v2/items/room";
 
 const TWINS: &str = r#"{"key":"twins","siblings":[{"value":"a"},{"value_base64":"/w=="}]}"#;

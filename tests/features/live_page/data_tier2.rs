@@ -167,7 +167,7 @@ async fn registers_bundles_and_locks_open_with_any_bytes_as_text() {
     }
     let mut site = Site::start().await;
     let page = &mut site.page();
-    for db in ["1", "16"] {
+    for db in ["101", "0"] {
         site.run(&format!(
             "SELECT {db}; SET aODD ODD; HSET bODD ODD ODD; RPUSH cODD ODD last; SADD dODD ODD; \
              ZADD eODD 2 ODD 1.5 low; XADD fODD 1-1 ODD ODD; XGROUP CREATE fODD ODD 0"
@@ -185,7 +185,7 @@ async fn registers_bundles_and_locks_open_with_any_bytes_as_text() {
     site.put("locks/2/ODD?ttl=600&holder=%3Cimg%3E", b"");
     let wait = with_odd("PUT /v2/locks/2/ODD?ttl=600&holder=second&wait=1", "%");
     assert_eq!(http(site.web, &wait, &[("dkvs-timeout", "60")], b"").status, 409);
-    page.find("2", ODD_SHOWN);
+    page.find("102", ODD_SHOWN);
     page.wait_for_text("#value", "Holder<img>");
     page.wait_for_text("#value", "Waiter 1second");
     page.assert_no_script_errors();
@@ -198,9 +198,9 @@ async fn the_page_reads_more_only_on_demand_and_drops_late_answers() {
     }
     let mut site = Site::start().await;
     let numbers = Vec::from_iter((0..70).map(|number| number.to_string()));
-    site.run(&format!("SELECT 1; SET a early; RPUSH b {}", numbers.join(" "))).await;
+    site.run(&format!("SELECT 101; SET a early; RPUSH b {}", numbers.join(" "))).await;
     let mut page = site.page();
-    page.find("1", "");
+    page.find("101", "");
     page.wait_for_text("#listed", "2 keys");
 
     // The answer for the first key has arrived, but is read only after the second key is open.
@@ -221,7 +221,7 @@ async fn the_page_reads_more_only_on_demand_and_drops_late_answers() {
     assert_eq!(page.texts("#value td:last-child"), numbers);
 
     site.run(&format!("SET long {}", "ODD".repeat(100))).await;
-    page.find("1", "long");
+    page.find("101", "long");
     page.click("#value .bytes .link");
     assert_eq!(page.texts("#value .bytes"), [ODD_SHOWN.repeat(100)]);
 
@@ -278,9 +278,9 @@ async fn a_new_ttl_leaves_a_long_value_unfolded() {
     }
     let mut site = Site::start().await;
     let long = "x".repeat(5_000);
-    site.run(&format!("SELECT 1; SET doc {long}")).await;
+    site.run(&format!("SELECT 101; SET doc {long}")).await;
     let mut page = site.page();
-    page.find("1", "doc");
+    page.find("101", "doc");
     page.click("#value .bytes .link");
     site.run("EXPIRE doc 1209600").await;
     page.wait_for_text("#summary", "expires in 14 days");

@@ -26,7 +26,7 @@ async fn the_page_opens_where_the_keys_are_and_searches_by_pattern() {
     let mut site = Site::start().await;
     let mut page = site.page();
     page.wait_for_text("#listed", "There are no keys here.");
-    assert_eq!(page.texts("#spaces [aria-pressed=true]"), ["Quorum keys Redis db 0"]);
+    assert_eq!(page.texts("#spaces [aria-pressed=true]"), ["Database 0"]);
 
     site.run(
         "SELECT 16; MSET user:1:session a user:2:cart b user:10:session c list[0] d list0 e a*b f a-b g",
@@ -40,7 +40,7 @@ async fn the_page_opens_where_the_keys_are_and_searches_by_pattern() {
     };
     page = eventually("the first view to have the keys", is_found).await;
     page.wait_for_text("#spaces [aria-pressed=true]", "Database 16");
-    page.wait_for_text("#servers", "7 keys in bundles");
+    page.wait_for_text("#servers", "· 7 keys ·");
 
     for (typed, found) in [
         ("user:*:session", &["user:1:session", "user:10:session"][..]),
@@ -137,11 +137,11 @@ async fn seven_visible_windows_each_follow_their_key() {
         return;
     }
     let mut site = Site::start().await;
-    site.run(&format!("SELECT 1; {}", numbered(7, "; ", |key| format!("SET k{key} old")))).await;
+    site.run(&format!("SELECT 101; {}", numbered(7, "; ", |key| format!("SET k{key} old")))).await;
     let mut page = Page::open("about:blank");
     for window in 0..7 {
         page.value(&format!("!window {window}"));
-        page.value(&format!("!open http://{}/?db=1#k{}", site.web, window + 1));
+        page.value(&format!("!open http://{}/?db=101#k{}", site.web, window + 1));
         page.wait_for_text("#value", "old");
         page.wait_for_text("#shown", "Follows changes");
     }

@@ -10,7 +10,7 @@ async fn groups_are_counted_and_entered_by_mouse_and_keyboard() {
         return;
     }
     let mut site = Site::start().await;
-    for db in ["1", "16"] {
+    for db in ["101", "0"] {
         let users = numbered(60, " ", |user| format!("user:{user} v"));
         site.run(&format!("SELECT {db}; MSET {users} user: v plain v *ODD:a:b v *ODD:c v xODD:c v")).await;
         site.run("ZADD user:rank:all 1 a").await;

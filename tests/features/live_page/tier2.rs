@@ -51,9 +51,9 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     );
 
     client.register(3, "color").timeout(dkvs_tests::PATIENCE).set("blue").await.unwrap();
-    page.find("3", "color");
+    page.find("103", "color");
     page.wait_for("document.getElementById('owners').textContent.includes('string of 4')");
-    assert_eq!(page.value("location.search + location.hash"), "?db=3&q=color#color");
+    assert_eq!(page.value("location.search + location.hash"), "?db=103&q=color#color");
     page.wait_for("/3 of 3 servers.*[23] values/.test(document.getElementById('registers').textContent)");
 
     // While the page's rounds hang, only the poll of the opened key can bring the new value.

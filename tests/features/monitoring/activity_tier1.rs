@@ -33,15 +33,15 @@ async fn one_server_tells_the_activity_and_the_disks_of_all() {
     let mut worker = RawClient::connect(redis).await;
     let sha = worker.ask(r#"SCRIPT LOAD "--[[\n  Takes a job\n]] return 1""#).await;
     let script = format!("EVALSHA {sha} 2 queue:wait queue:active");
-    worker.last(&format!("SELECT 16; CONFIG SET slowlog-log-slower-than 0; {script}; {script}")).await;
+    worker.last(&format!("SELECT 2; CONFIG SET slowlog-log-slower-than 0; {script}; {script}")).await;
     let top: Value = serde_json::from_str(&client(&fleet, "top --json")).unwrap();
     let scripts = top["slowest"].as_array().unwrap().iter().filter(|slow| slow["script"] == "Takes a job");
     let [slow] = Vec::from_iter(scripts)[..] else { panic!("{top}") };
     let found = json!([slow["server"], slow["db"], slow["words"][3], top["missing"]]);
-    assert_eq!(found, json!([fleet.address(1).to_string(), 16, "queue:wait", []]));
+    assert_eq!(found, json!([fleet.address(1).to_string(), 2, "queue:wait", []]));
 
     eventually("the keys of all kinds of clients", || async {
-        let commands = format!("SELECT 16; {script}; XREAD STREAMS events 0; LMPOP 1 jobs LEFT");
+        let commands = format!("SELECT 2; {script}; XREAD STREAMS events 0; LMPOP 1 jobs LEFT");
         RawClient::connect(redis).await.last(&commands).await;
         assert_ne!(http(web, "GET /v2/items/orders/1", &[], b"").status, 400);
         client(&fleet, "get native");
@@ -50,12 +50,12 @@ async fn one_server_tells_the_activity_and_the_disks_of_all() {
         let busiest = activity["busiest"].as_array().unwrap();
         let has = |(space, key)| busiest.iter().any(|busy| busy["space"] == space && busy["key"] == key);
         let expected = [
-            ("16", "queue:active"),
-            ("16", "events"),
-            ("16", "jobs"),
+            ("2", "queue:active"),
+            ("2", "events"),
+            ("2", "jobs"),
             ("items", "orders"),
             ("keys", "native"),
-            ("1", "mode"),
+            ("101", "mode"),
         ];
         expected.into_iter().all(has).then_some(())
     })

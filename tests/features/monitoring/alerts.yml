@@ -110,8 +110,6 @@ tests:
       - { series: 'dkvs_takes_writes{instance="k", server="k"}', values: '0x120' }
       - { series: 'dkvs_health{instance="l", server="l", state="no_vote"}', values: '1x120' }
       - { series: 'dkvs_takes_writes{instance="l", server="l"}', values: '1x120' }
-      - { series: 'dkvs_health{instance="m", server="m", state="db0_differs"}', values: '1x120' }
-      - { series: 'dkvs_takes_writes{instance="m", server="m"}', values: '1x120' }
       - { series: 'dkvs_health{instance="x", server="x", state="at_risk"}', values: '1x120' }
       - { series: 'dkvs_takes_writes{instance="x", server="x"}', values: '1x120' }
       - { series: 'dkvs_health{instance="v", server="v", state="vote_withheld"}', values: '1x120' }
@@ -138,7 +136,6 @@ tests:
           - { labels: '{alertname="DkvsServerHangs", server="j"}', value: 1 }
           - { labels: '{alertname="DkvsDiskFull", server="k"}', value: 1 }
           - { labels: '{alertname="DkvsNoVote", server="l"}', value: 1 }
-          - { labels: '{alertname="DkvsDb0Differs", server="m"}', value: 1 }
           - { labels: '{alertname="DkvsAtRisk", server="x"}', value: 1 }
           - { labels: '{alertname="DkvsVoteWithheld", server="v"}', value: 1 }
           - { labels: '{alertname="DkvsOtherCluster", server="w"}', value: 1 }

@@ -102,9 +102,13 @@ async fn the_same_commands_give_the_figures_of_redis() {
     let mut clients = [RawClient::connect(dkvs[0]).await, RawClient::connect(redis).await];
     let mut differences = Vec::new();
     for (db, pipelines) in
-        [(0, ON_STRINGS), (1, ON_STRINGS), (1, ON_COLLECTIONS), (16, ON_STRINGS), (16, ON_COLLECTIONS)]
+        [(100, ON_STRINGS), (101, ON_STRINGS), (101, ON_COLLECTIONS), (16, ON_STRINGS), (16, ON_COLLECTIONS)]
     {
-        for pipeline in [&*format!("SELECT {db}")].into_iter().chain(pipelines.split('|')) {
+        // Redis has fewer databases.
+        for (client, db) in clients.iter_mut().zip([db, db % 100]) {
+            assert_eq!(client.ask(&format!("SELECT {db}")).await, "OK");
+        }
+        for pipeline in pipelines.split('|') {
             differences.extend(difference(&mut clients, pipeline).await.map(|text| format!("{db}: {text}")));
         }
     }
@@ -119,9 +123,9 @@ async fn the_same_commands_give_the_figures_of_redis() {
         }
     }
     let mut infos = Vec::new();
-    for client in &mut clients {
+    for (client, select) in clients.iter_mut().zip(["SELECT 101", "SELECT 1"]) {
         // A bundle has a `maxmemory` of its own.
-        client.ask("SELECT 1").await;
+        client.ask(select).await;
         let client = tokio::sync::Mutex::new(client);
         let with_waiter = || async {
             Some(Info::of(*client.lock().await).await).filter(|info| info.number("blocked_clients") == 1)
@@ -131,11 +135,12 @@ async fn the_same_commands_give_the_figures_of_redis() {
     let [ours, theirs] = &infos[..] else { unreachable!() };
     let is_in = |list: &str, name: &str| list.split(' ').any(|listed| listed == name);
     for (name, value) in ours.0.iter().filter(|(name, _)| !name.starts_with("dkvs_")) {
-        assert!(theirs.0.contains_key(name), "Redis has no {name}");
+        let their_name = if name == "db101" { "db1" } else { name.as_str() };
+        assert!(theirs.0.contains_key(their_name), "Redis has no {name}");
         if is_in(EQUAL, name) {
             assert_eq!(*value, theirs.0[name], "{name}");
         } else if name.starts_with("db") {
-            assert_eq!(ours.part(name, "keys="), theirs.part(name, "keys="), "{name}");
+            assert_eq!(ours.part(name, "keys="), theirs.part(their_name, "keys="), "{name}");
         } else {
             let is_known = is_in(COUNTERS, name) || is_in(INDIVIDUAL, name) || name.starts_with("cmdstat_");
             assert!(is_known, "nothing compares {name}");
@@ -174,7 +179,7 @@ async fn an_expired_key_counts_at_one_server() {
     };
     let ask = async |commands: String| RawClient::connect(addresses[0]).await.last(&commands).await;
     let mut expected = 0;
-    for db in [0, 1, 16] {
+    for db in [100, 101, 0] {
         for key in ["read", "rewritten"] {
             assert_eq!(ask(format!("SELECT {db}; SET {key} v PX 300")).await, "OK");
             let is_gone = || async { (ask(format!("SELECT {db}; GET {key}")).await == "nil").then_some(()) };
@@ -194,17 +199,17 @@ async fn an_expired_key_counts_at_one_server() {
 async fn a_cache_uses_the_part_of_maxmemory_that_its_keys_fill() {
     const BUDGET: u64 = 1 << 20;
     let directory = tempfile::tempdir().unwrap();
-    let settings = format!("evict_from = [1]\nevict_above_bytes = {BUDGET}");
+    let settings = format!("evict_from = [101]\nevict_above_bytes = {BUDGET}");
     let (_fleet, addresses) = start_fleet(directory.path(), 1, &settings).await;
     let memory = async || {
         let mut client = RawClient::connect(addresses[0]).await;
-        client.ask("SELECT 1").await;
+        client.ask("SELECT 101").await;
         let info = Info::of(&mut client).await;
         ["used_memory", "used_memory_peak", "maxmemory"].map(|name| info.number(name))
     };
     assert_eq!(memory().await, [0, 0, BUDGET]);
     let mut client = RawClient::connect(addresses[0]).await;
-    assert_eq!(client.last("SELECT 1; SETRANGE half 499999 x").await, "500000");
+    assert_eq!(client.last("SELECT 101; SETRANGE half 499999 x").await, "500000");
     let filled = || async { Some(memory().await).filter(|[used, ..]| *used >= 500_000) };
     let [used, peak, _] = eventually("the cache to be measured", filled).await;
     assert!(used <= peak && peak < BUDGET, "{used}, {peak}");

@@ -100,14 +100,14 @@ async fn entries_have_no_secrets_and_no_long_arguments() {
 async fn each_command_is_logged_once_whichever_way_it_runs() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    for db in [0, 1, 16] {
+    for db in [100, 101, 0] {
         let mut client = front_end.select(db).await;
         let mut pipelines =
             vec!["SET a 1; GET a; SET b 2; GET b; EVAL return(1) 0; COMMAND COUNT; UNSUBSCRIBE"];
         // The later ones find the key in the cache.
         pipelines.extend(["GET a; GET a"; 20]);
         pipelines.extend(["MULTI; GET a; TTL a; PING; EXEC", "MULTI; SET a 1; PING; EXEC"]);
-        if db > 0 {
+        if db != 100 {
             pipelines.push("RPUSH l 1; BLPOP l 0; XREAD STREAMS s 0; EVAL return(1) 1 a; WATCH a");
         }
         for commands in pipelines {
@@ -120,14 +120,14 @@ async fn each_command_is_logged_once_whichever_way_it_runs() {
 async fn a_command_is_not_charged_with_the_time_of_others_or_with_blocking() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(1).await;
+    let mut client = front_end.select(101).await;
     let start = Instant::now();
     client.last(&format!("{LOG_ALL}; SLOWLOG RESET{}", "; SET a 1; MGET a b".repeat(10))).await;
     let elapsed_us = start.elapsed().as_micros();
     let total_us: u128 = log(&mut client).await.iter().map(|entry| entry.duration_us).sum();
     assert!((1..=elapsed_us).contains(&total_us), "{total_us} of {elapsed_us}");
 
-    let mut waiter = front_end.select(1).await;
+    let mut waiter = front_end.select(101).await;
     let start = Instant::now();
     waiter.send("BLPOP l 0\r\n").await;
     eventually("the client to block", || async {

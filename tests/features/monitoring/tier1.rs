@@ -86,7 +86,11 @@ fn the_requests_of_redis_clients_are_counted_too() {
         ["--memory", "--base-port", "0", "--http", &http.to_string(), "--redis", &redis.to_string()];
     let _server = Process::server(directory.path(), &arguments);
     let mut client = TcpStream::connect(redis).unwrap();
-    client.write_all(b"SET a 1\r\nGET a\r\nGET b\r\nGETRANGE a 0 x\r\nKEYS *\r\nDEL a\r\nQUIT\r\n").unwrap();
+    client
+        .write_all(
+            b"SELECT 100\r\nSET a 1\r\nGET a\r\nGET b\r\nGETRANGE a 0 x\r\nKEYS *\r\nDEL a\r\nQUIT\r\n",
+        )
+        .unwrap();
     let _other = TcpStream::connect(redis).unwrap();
     client.read_to_end(&mut Vec::new()).unwrap();
 
@@ -127,7 +131,7 @@ async fn a_server_counts_each_redis_command_once_in_any_kind_of_database() {
         metrics.lines().filter(is_wanted).map(count).sum::<f64>()
     };
     let mut client = dkvs_tests::redis::RawClient::connect(redis).await;
-    for db in [0, 1, 16] {
+    for db in [100, 101, 0] {
         assert_eq!(client.last(&format!("SELECT {db}; SET a 1")).await, "OK");
         for (command, operations) in [("SET a 2", ["put", "delete"]), ("GET a", ["get", "read"])] {
             // A read is repeated while late copies of the writes still reach an owner, so only a quiet round is exact.
@@ -146,6 +150,8 @@ async fn a_server_counts_each_redis_command_once_in_any_kind_of_database() {
             }
         }
     }
+    let has_label = async || metrics(http, "").contains("dkvs_bundle_keys{db=\"0\"").then_some(());
+    dkvs_tests::eventually("the bundle under its own number", has_label).await;
 }
 
 #[test]
@@ -158,7 +164,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     fleet.configure(0, &format!("redis = \"{redis}\""));
     fleet.start(&[0]);
     let mut client = TcpStream::connect(redis).unwrap();
-    client.write_all(b"INCR n\r\nQUIT\r\n").unwrap();
+    client.write_all(b"SELECT 100\r\nINCR n\r\nQUIT\r\n").unwrap();
     client.read_to_end(&mut Vec::new()).unwrap();
     let status = || http(front_ends[0], "GET /v2/status", &[], b"").json()["servers"].to_string();
     let start = std::time::Instant::now();

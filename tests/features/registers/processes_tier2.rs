@@ -42,7 +42,7 @@ async fn holds(client: &Client, server: usize, versions: &[u64]) {
     shows(client, server, Voting::Yes).await;
     for (number, &version) in versions.iter().enumerate() {
         eventually(&format!("server {} to hold {}", 1 + server, key(number)), async || {
-            let report = client.explain_register(index(server), DATABASE, key(number)).await.ok()?;
+            let report = client.explain_register(index(server), 100 + DATABASE, key(number)).await.ok()?;
             (report.state?.version == version).then_some(())
         })
         .await;

@@ -27,10 +27,7 @@ fn cluster_status_lists_all_servers() {
     let status = cluster.run("cluster status");
     let lines: Vec<_> = status.text().lines().collect();
     assert_eq!((status.code, lines.len()), (0, 6), "{status:?}");
-    assert!(
-        lines[5].starts_with("protocol ") && lines[5].ends_with("; Redis database 0: quorum"),
-        "{status:?}"
-    );
+    assert!(lines[5].starts_with("protocol ") && !lines[5].contains("Redis database 0"), "{status:?}");
     assert!(lines[0].ends_with(": 3 servers; 3 copies of each key"), "{status:?}");
     for (line, name) in lines[2..].iter().zip(&cluster.names) {
         let has_state_and_share = line.split_whitespace().rev().take(2).eq(["100.0%", "up"]);

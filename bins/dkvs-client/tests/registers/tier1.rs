@@ -21,9 +21,9 @@ fn a_lock_has_one_holder_and_its_tokens_grow() {
     for elsewhere in ["get lock", "register --db 2 get lock"] {
         cluster.run(elsewhere).is(1, "FAIL\n", "not found\n");
     }
-    cluster.run("keys --db 1").is(0, "lock\n", "");
+    cluster.run("keys --db 101").is(0, "lock\n", "");
     cluster.run("keys").is(0, "", "");
-    assert!(cluster.run("keys --db 0").stderr.contains("Redis database 0 has the keys of put and get"));
+    cluster.run("keys --db 1").is(0, "", "");
 
     let release = format!("register delete --if-version {token} lock");
     cluster.run(&release).is(0, "OK\n", "");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dkvs::Numbering;
 use dkvs::register::Db0;
 use serde_json::{Value, json};
 
@@ -56,20 +57,17 @@ fn status_and_explain_show_registers_once_they_are_in_use() {
     });
     let quiet = until(&cluster, "status", |ran| ran.code == 0 && ran.stderr.contains("incr\\x1b (6)"));
     assert_eq!(quiet.text().lines().count(), 4, "{quiet:?}");
-    assert!(
-        quiet.stderr.contains("URL with /16") && quiet.stderr.contains("--redis-db0 atomic"),
-        "{quiet:?}"
-    );
+    assert!(quiet.stderr.contains("use a database from 0 to 31"), "{quiet:?}");
 
     assert!(quiet.stderr.contains("have refused FLUSHDB (3): no key was deleted"), "{quiet:?}");
 
     let token = version(&cluster.run("register set lock secret"));
     assert_eq!(cluster.run("register set --if-absent lock other").code, 5);
     let explained =
-        until(&cluster, "explain --db 1 lock", |ran| ran.text().matches("string, 6 B").count() == 3);
+        until(&cluster, "explain --db 101 lock", |ran| ran.text().matches("string, 6 B").count() == 3);
     assert_eq!(explained.text().matches(&token.to_string()).count(), 3, "{explained:?}");
     assert!(explained.text().ends_with("\ndecided: a majority holds the newest ballot\n"), "{explained:?}");
-    assert!(cluster.run("explain --db 2 lock").text().ends_with("a majority holds nothing\n"));
+    assert!(cluster.run("explain --db 102 lock").text().ends_with("a majority holds nothing\n"));
     let status = cluster.run("status");
     let rows: Vec<Vec<&str>> = status.text().lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows[5][..4], ["SERVER", "VOTES", "REGISTERS", "TOMBSTONES"], "{status:?}");
@@ -80,7 +78,7 @@ fn status_and_explain_show_registers_once_they_are_in_use() {
     );
     let json = cluster.run("status --json").json();
     let sum = |field| (0..3).filter_map(|at| json["servers"][at]["registers"][field].as_u64()).sum::<u64>();
-    assert_eq!((sum("registers"), sum("conflicts"), &json["redis_db0"]), (3, 1, &json!("quorum")), "{json}");
+    assert_eq!((sum("registers"), sum("conflicts"), &json["redis_db0"]), (3, 1, &json!("own")), "{json}");
 
     let [first, second] = [0, 1].map(|at| cluster.names[at].ring_text());
     let replace = format!("cluster replace --dry-run --lost {first} {first}");
@@ -101,7 +99,7 @@ fn status_and_explain_show_registers_once_they_are_in_use() {
 
     cluster.stop_last();
     let json =
-        until(&cluster, "explain --db 1 --json --timeout 1s lock", |ran| ran.json()["decided"] == true)
+        until(&cluster, "explain --db 101 --json --timeout 1s lock", |ran| ran.json()["decided"] == true)
             .json();
     let down =
         json["acceptors"].as_array().into_iter().flatten().filter(|acceptor| acceptor["state"] == "down");
@@ -129,12 +127,22 @@ fn the_size_of_a_change_includes_registers() {
 
 #[test]
 fn status_tells_an_atomic_database_0() {
-    let atomic = Cluster::start_configured(1, 1, Vec::new(), |config| config.redis_db0 = Some(Db0::Atomic));
+    let atomic = Cluster::start_configured(1, 1, Vec::new(), |config| {
+        config.numbering = Numbering::Old(Db0::Atomic);
+    });
     for status in ["status", "cluster status"] {
         until(&atomic, status, |ran| ran.text().ends_with("Redis database 0: atomic\n"));
     }
     atomic.run("register add --db 0 visits").is(0, "OK 1\n", "");
-    atomic.run_with_stdin("import -", br#"{"key":"k","value":"v"}"#).says(0, "Redis clients will not see");
+    atomic.run("keys --db 0").is(0, "visits\n", "");
+}
+
+/// Gives the registers of a file before format 7 the numbers that their namespaces have in a new cluster.
+fn renumbered(export: &str) -> String {
+    (0..16).fold(export.to_owned(), |text, namespace| {
+        let number = Numbering::Bundles.number_of_stored(namespace);
+        text.replace(&format!("\"db\":{namespace},"), &format!("\"db\":{number},"))
+    })
 }
 
 #[test]
@@ -143,28 +151,28 @@ fn exports_of_both_formats_are_imported_and_exported_again() {
     let import = |file: &str| cluster.run_with_stdin("import --json -", file.as_bytes()).json();
     assert_eq!(import(FORMAT_1)["written"], 2);
     let old = cluster.run("export -");
-    assert!(old.text().starts_with("{\"dkvs_export\":6,"), "{old:?}");
+    assert!(old.text().starts_with("{\"dkvs_export\":7,"), "{old:?}");
     assert_eq!(without_versions(old.text()), without_versions(FORMAT_1));
 
     let counts =
         |json: Value| ["written", "registers", "registers_skipped", "expired"].map(|name| json[name].clone());
     assert_eq!(counts(import(FORMAT_2)), [8, 7, 0, 1]);
     let new = cluster.run("export -");
-    assert!(new.text().starts_with("{\"dkvs_export\":6,"), "{new:?}");
+    assert!(new.text().starts_with("{\"dkvs_export\":7,"), "{new:?}");
     assert!(new.stderr.starts_with("10 keys, 1 of them with siblings, 7 of them registers, in "), "{new:?}");
-    let mut expected = &without_versions(FORMAT_1) | &without_versions(FORMAT_2);
+    let mut expected = &without_versions(FORMAT_1) | &without_versions(&renumbered(FORMAT_2));
     expected.retain(|line| !line.contains("expired"));
     assert_eq!(without_versions(new.text()), expected);
 
     // An export resumes among the registers. One that began in an earlier format starts over.
     let lines: Vec<&str> = new.text().split_inclusive('\n').collect();
-    let earlier = lines[..6].concat().replace("\"dkvs_export\":6", "\"dkvs_export\":2");
+    let earlier = lines[..6].concat().replace("\"dkvs_export\":7", "\"dkvs_export\":2");
     for (partial, has_resumed) in [(lines[..5].concat(), true), (lines[..6].concat(), true), (earlier, false)]
     {
         cluster.file("all.partial", partial.as_bytes());
         assert_eq!(cluster.run("export --json --resume all").json()["has_resumed"], has_resumed);
         let whole = std::fs::read_to_string(cluster.directory.path().join("all")).expect("the export");
-        assert!(whole.starts_with("{\"dkvs_export\":6,") && whole.ends_with(&lines[1..].concat()), "{whole}");
+        assert!(whole.starts_with("{\"dkvs_export\":7,") && whole.ends_with(&lines[1..].concat()), "{whole}");
         assert_eq!(whole.lines().count(), lines.len(), "{whole}");
     }
 
@@ -174,7 +182,7 @@ fn exports_of_both_formats_are_imported_and_exported_again() {
 
     // Versions are microseconds. The clock of an export's cluster may have been ahead.
     let now = version(&cluster.run("register set now x"));
-    let line = |version| format!(r#"{{"db":1,"key":"lock","value":"me","version":{version}}}"#);
+    let line = |version| format!(r#"{{"db":101,"key":"lock","value":"me","version":{version}}}"#);
     let refused = cluster.run_with_stdin("import -", line(u64::MAX).as_bytes());
     assert!(
         refused.code == 4 && refused.stderr.starts_with("lock was not imported: its version "),

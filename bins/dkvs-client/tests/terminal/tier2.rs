@@ -163,13 +163,13 @@ fn a_person_who_finds_nothing_learns_where_to_look() {
     cluster.redis(&["SELECT 16", "RPUSH jobs a"]);
     let Some(mut terminal) = Terminal::start(&cluster, "") else { return };
     for (line, answer) in [
-        ("keys", "keys --partitions\r\n  dkvs-client keys --db 3\r\n  dkvs-client keys --db 16\r\n"),
-        ("keys --db 3", "the cluster also has other kinds or databases"),
+        ("keys", "keys --partitions\r\n  dkvs-client keys --db 16\r\n  dkvs-client keys --db 103\r\n"),
+        ("keys --db 103", "the cluster also has other kinds or databases"),
         ("keys --partitions --long", "TTL  KEY\r\nitems "),
         ("get jobs", "redis-cli -n 16 LRANGE jobs 0 99\r\n"),
         ("item get room 2", "dkvs-client item range room\r\n"),
-        ("item range visits", "is a register in database 3"),
-        ("counter get visits", "is a register in database 3"),
+        ("item range visits", "is a register in database 103 (namespace 3)"),
+        ("counter get visits", "is a register in database 103 (namespace 3)"),
         ("members get jobs", "is a list in the bundle of database 16"),
         ("hash get room", "is a partition key"),
         ("help", "Most common"),

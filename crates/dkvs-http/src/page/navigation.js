@@ -1,5 +1,5 @@
 // Keeps the view in the address, for links, a reload and the Back button. An example with every part is
-// `?db=16&q=bull:&kind=zset&group=1&order=reverse&element=7#bull:mail:failed`.
+// `?db=0&q=bull:&kind=zset&group=1&order=reverse&element=7#bull:mail:failed`.
 
 /** @type {Space | null} The page shows this space if the address names neither a space nor a key. */
 let homeSpace = null;

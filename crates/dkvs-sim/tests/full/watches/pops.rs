@@ -118,7 +118,7 @@ async fn jobs_at_their_proposer(fleet: &Fleet) -> Result<u16> {
 async fn cut_during(fleet: &Fleet, server: u16, command: &str) -> Result<DuplexStream> {
     let mut redis = connect(fleet, server).await?;
     let ballot = async || {
-        let report = fleet.client(server).explain_register(&name(server), 1, "q").await?;
+        let report = fleet.client(server).explain_register(&name(server), 101, "q").await?;
         anyhow::Ok(report.state.map(|state| state.ballot))
     };
     let before = ballot().await?;
