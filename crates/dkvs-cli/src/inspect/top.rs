@@ -473,7 +473,7 @@ mod tests {
             |&state| Row::new("192.168.100.100:12345".into(), Some(Health::new(state, "")), None, None, None);
         view.rows = dkvs::HealthState::REPORTED.iter().map(row).collect();
         let lines: Vec<String> = view.lines(80, 24).into_iter().map(|(_, line)| line).collect();
-        assert_eq!(lines[0], "12 of 20 servers up");
+        assert_eq!(lines[0], "11 of 19 servers up");
         assert!(lines.iter().all(|line| line.len() <= 80), "{lines:#?}");
         assert!(lines.iter().any(|line| line.contains("older copy")), "{lines:#?}");
     }
