@@ -1,5 +1,5 @@
 // Keeps the view in the address, for links, a reload and the Back button. An example with every part is
-// `?db=16&q=bull:&kind=zset&group=1&order=reverse&element=7#bull:mail:failed`.
+// `?db=0&q=bull:&kind=zset&group=1&order=reverse&element=7#bull:mail:failed`.
 
 /** @type {Space | null} The page shows this space if the address names neither a space nor a key. */
 let homeSpace = null;
@@ -66,7 +66,10 @@ function visitKey(space, key) {
   $('opened').scrollIntoView({ block: 'nearest' });
 }
 
-const namedSpace = () => SPACES.find(space => space === new URLSearchParams(location.search).get('db'));
+function namedSpace() {
+  const name = new URLSearchParams(location.search).get('db');
+  return name === QUORUM_DATABASE ? 'keys' : SPACES.find(space => space === name);
+}
 
 /** Sets the controls of the search as the address says. Returns whether one of them has changed. */
 function restoreSearch() {
