@@ -133,7 +133,7 @@ fn cure(db: Option<u8>) -> String {
                 .into()
         }
         Some(db) => format!(
-            "It is a register of database {db}. Run 'dkvs-client cluster recover --registers', and then \
+            "It is a register of namespace {db}. Run 'dkvs-client cluster recover --registers', and then \
              restore a backup"
         ),
     }

@@ -18,6 +18,9 @@
 //! The operations share `format`, which reads and writes the files, and `cluster`, which lists keys and retries
 //! requests. Imports and restores write quorum keys, items and registers independently of each other. A collection
 //! above 1 MiB passes through temporary files (`large`), and a `bundle` is read and written as a whole.
+//!
+//! In this crate, `db` is the number under which the cluster stores a database. Options, files and messages have the
+//! users' [numbers](dkvs_core::numbering).
 
 #![allow(missing_docs, reason = "no item is for users")]
 
@@ -36,6 +39,7 @@ mod cluster;
 mod error;
 mod format;
 mod large;
+mod numbers;
 pub mod terminal;
 
 use std::time::SystemTime;
@@ -50,9 +54,6 @@ pub use self::{
     restore::{Pass, Restore, Selection},
     verify::verify,
 };
-
-const DB0_IS_QUORUM: &str =
-    "--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get";
 
 /// The result of an operation, as text and as JSON.
 pub struct Report<J> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::utc;
 use serde_json::json;
 
@@ -112,9 +113,23 @@ impl Summary {
         self.databases.values().sum()
     }
 
+    /// The keyspaces of which the file has a key.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = Keyspace> {
+        let has_quorum_keys = self.keys > self.registers() + self.items;
+        let databases = self.databases.keys().map(|db| Keyspace::stored(*db));
+        has_quorum_keys.then_some(Keyspace::Quorum).into_iter().chain(databases)
+    }
+
+    /// The number of keys in each database, by its number in the file's cluster.
+    fn by_number(&self) -> BTreeMap<u8, u64> {
+        self.databases.iter().map(|(db, keys)| (self.header.number(Keyspace::stored(*db)), *keys)).collect()
+    }
+
     pub fn rows(&self) -> Vec<Vec<String>> {
-        let by_database =
-            self.databases.iter().map(|(db, count)| format!("{} in database {db}", grouped(*count)));
+        let by_database = self
+            .by_number()
+            .into_iter()
+            .map(|(number, keys)| format!("{} in database {number}", grouped(keys)));
         let registers = match (self.header.registers_left_out, self.databases.is_empty()) {
             (true, _) => "left out, because the cluster had no majority".into(),
             (false, true) => "0".into(),
@@ -130,13 +145,17 @@ impl Summary {
         let servers = &self.header.servers;
         let cluster =
             format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
+        let old_numbering = self.header.numbering().filter(|numbering| numbering.is_old());
         let rows = [
             ("quorum keys", Some(keys)),
             ("items", (self.items > 0).then(|| format!("{} of those", grouped(self.items)))),
             ("registers", Some(registers)),
             ("bytes", Some(bytes)),
             ("cluster", (!servers.is_empty()).then_some(cluster)),
-            ("Redis database 0", self.header.redis_db0.as_deref().map(one_line)),
+            (
+                "numbering",
+                old_numbering.map(|old| format!("old, with database 0 in the mode {}", old.name())),
+            ),
         ];
         rows.into_iter().filter_map(|(name, text)| Some(vec![name.into(), text?])).collect()
     }
@@ -152,7 +171,7 @@ impl Summary {
             "with_siblings": self.with_siblings,
             "items": self.items,
             "registers": (!self.header.registers_left_out).then(|| self.registers()),
-            "databases": self.databases,
+            "databases": self.by_number(),
             "bytes": self.bytes,
             "file_bytes": self.file_bytes,
             "servers": self.header.servers,

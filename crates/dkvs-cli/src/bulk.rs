@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::time::Instant;
 
-use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Client, Role, Scope, ServerName};
 use dkvs_bulk::terminal::{note, until_ctrl_c};
 use dkvs_bulk::{
@@ -44,12 +43,7 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
         }
         BulkOp::Import { source: Source::Redis(url), db, yes, resume, tls, .. } => {
             let seed = RedisServer::new(url, &tls.into())?;
-            let cluster = if db.is_some() {
-                Cluster::open_for_registers(common).await
-            } else {
-                Cluster::open(common).await
-            };
-            let cluster = cluster?.into();
+            let cluster = open(common).await?;
             out.report(
                 Box::pin(dkvs_bulk::import_redis(&cluster, &seed, *db, *yes, resume.as_deref())).await?,
             )
@@ -141,17 +135,25 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
     let begun = Instant::now();
     let restore = until_ctrl_c(Box::pin(open_restore(op, common))).await?;
     let plan = restore.plan().await?;
-    if op.dry_run || plan.changes() == 0 {
+    let renumbers = restore.new_numbering().is_some();
+    if op.dry_run || (plan.changes() == 0 && !renumbers) {
         let words = if op.dry_run {
             format!("dry run\n{}", restore.in_words(&plan))
         } else {
             format!("nothing to change: {}", plan.in_words())
         };
-        return out.summary(&words, &plan.json(op.dry_run, begun.elapsed()));
+        return out.summary(&words, &restore.json(&plan, op.dry_run, begun.elapsed()));
     }
     let can_ask = !op.yes && io::stdin().is_terminal() && io::stderr().is_terminal();
     if can_ask || out.format() != Format::Json {
         note(&restore.in_words(&plan));
+    }
+    if renumbers && role(common)? < Role::Admin {
+        return Err(Failure::NotChanged(
+            "this restore changes the numbering of the Redis databases, which needs a credential with the role admin: \
+             make one with 'dkvs-server keygen --client NAME --role admin'"
+                .into(),
+        ));
     }
     let pass = if op.yes {
         Pass::Overwrite
@@ -161,25 +163,24 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
         ask("restore").map(|()| Pass::Overwrite)?
     } else {
         let changes = plan.changes_in_words();
+        let numbering = if renumbers { ", and change the numbering of the Redis databases" } else { "" };
         return Err(Failure::NotChanged(format!(
-            "this would {changes}. Nothing was changed. Add --yes if you are sure"
+            "this would {changes}{numbering}. Nothing was changed. Add --yes if you are sure"
         )));
     };
     let begun = Instant::now();
     let done = restore.apply(pass).await?;
     let time = begun.elapsed();
-    out.summary(&format!("{}, in {:.1} s", done.in_words(), time.as_secs_f64()), &done.json(false, time))
+    out.summary(
+        &format!("{}, in {:.1} s", done.in_words(), time.as_secs_f64()),
+        &restore.json(&done, false, time),
+    )
 }
 
 async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failure> {
     // An unset variable of a script must not roll back the whole cluster.
     if op.prefix.as_ref().is_some_and(Bytes::is_empty) {
         return Err(Failure::Usage("--prefix is empty: to restore all keys, leave it out".into()));
-    }
-    if let Some(db) = op.db.filter(|db| op.prefix.is_some() && BUNDLES.contains(db)) {
-        return Err(Failure::Usage(format!(
-            "database {db} is a bundle, which is restored only as a whole: leave out --prefix"
-        )));
     }
     if !op.dry_run && role(common)? < Role::Write {
         return Err(Failure::NotChanged(
@@ -188,7 +189,7 @@ async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failur
                 .into(),
         ));
     }
-    let selection = Selection { prefix: op.prefix.clone(), db: op.db };
+    let selection = Selection { prefix: op.prefix.clone(), number: op.db };
     Restore::open(open_input(&op.file)?, selection, open_strict(common)).await
 }
 

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{OutgoingBundle, unreadable_spool};
 use crate::cluster::{Cluster, UNKNOWN_TIME};
 use crate::error::{Error, InputError};
+use crate::format::number_of;
 use crate::has_expired;
 use crate::large::{
     IN_MEMORY_LEN_MAX, ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedReader, Sorter,
@@ -155,8 +156,8 @@ impl BundleCollector {
         if self.totals.len_min as u64 > BUNDLE_LEN_MAX {
             return Err(InputError::Invalid(format!(
                 "the keys for database {} have more than a bundle's {BUNDLE_LEN_MAX} bytes: delete some, or use \
-                 a database from 1 to 15",
-                self.db
+                 a database from 101 to 116",
+                number_of(self.db)
             )));
         }
         // Only an upload needs the values. A caller that verifies or compares keeps less than `Keep::Elements`.
@@ -280,7 +281,7 @@ impl IncomingBundle {
         let RegisterError::Conflict { .. } = error else { return error.into() };
         Error::refusal(format!(
             "another client has written to database {} meanwhile: stop the programs that use it, and try again",
-            self.db
+            number_of(self.db)
         ))
     }
 }

@@ -5,7 +5,7 @@ use dkvs::{Bytes, WallMs};
 
 use super::{BundleCollector, IncomingBundle};
 use crate::error::InputError;
-use crate::format::RegisterLine;
+use crate::format::{RegisterLine, number_of};
 use crate::large::{IN_MEMORY_LEN_MAX, ImportedKey, Keep};
 use crate::terminal::key_text;
 
@@ -29,7 +29,7 @@ impl BundleLines {
             self.end_bundle().await?;
         }
         if self.sorted.iter().any(|earlier| earlier.db == db) {
-            return Err(format!("database {db} is a bundle: keep its lines together").into());
+            return Err(format!("database {} is a bundle: keep its lines together", number_of(db)).into());
         }
         // All bundles stay until the end of the file, so those after the first share as much memory as it has.
         let in_memory_len_max = IN_MEMORY_LEN_MAX / if self.sorted.is_empty() { 1 } else { BUNDLES.len() };
@@ -51,9 +51,12 @@ impl BundleLines {
         let Some(current) = self.current.take() else { return Ok(()) };
         let bundle = current.finish().await?;
         if let Some(key) = &bundle.repeated {
-            return Err(
-                format!("database {} has the key {} twice: remove one", bundle.db, key_text(key)).into()
-            );
+            return Err(format!(
+                "database {} has the key {} twice: remove one",
+                number_of(bundle.db),
+                key_text(key)
+            )
+            .into());
         }
         self.sorted.push(bundle);
         Ok(())

@@ -1,4 +1,4 @@
-//! Bundles: the databases 16 to 31. Each is read at a single version, and written atomically.
+//! Bundles. Each is read at a single version, and written atomically.
 //!
 //! ```text
 //!   a file, or Redis ──> incoming ──> sort, as the directory does ──> upload ──> one change stores the descriptor

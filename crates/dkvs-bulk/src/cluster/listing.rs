@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use dkvs::register::{BUNDLES, DATABASES};
+use dkvs::register::DATABASES;
 use dkvs::{Bytes, KeyPage, Partition};
 use dkvs_driver::listing::Listing;
 use dkvs_driver::listing::walk::KeyWalk;
@@ -84,8 +84,9 @@ impl Cluster {
         if !self.client.has_registers() {
             return Ok(Vec::new());
         }
-        let counts = try_join_all(BUNDLES.map(|db| self.bundle_key_count(db))).await?;
-        Ok(BUNDLES.zip(counts).filter(|(_, keys)| *keys > 0).map(|(db, _)| db).collect())
+        let bundles = self.client.numbering().stored_bundles();
+        let counts = try_join_all(bundles.clone().map(|db| self.bundle_key_count(db))).await?;
+        Ok(bundles.zip(counts).filter(|(_, keys)| *keys > 0).map(|(db, _)| db).collect())
     }
 
     async fn bundle_key_count(&self, db: u8) -> Result<u64, Error> {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dkvs::register::BUNDLES;
-use dkvs::{Bytes, Client, Durability, Got};
+use dkvs::{Bytes, Client, Durability, Got, Numbering};
 use tokio::time::sleep;
 
 pub(crate) use self::clock::{Clock, UNKNOWN_TIME};
@@ -87,5 +87,11 @@ impl Cluster {
             self.client.driver().bundle(BUNDLES.start).open().await?;
         }
         Ok(())
+    }
+
+    /// The cluster's numbering. Fails unless the servers meet soon, which decides it.
+    pub(crate) async fn decided_numbering(&self) -> Result<Numbering, Error> {
+        self.require_bundles().await.map_err(Error::of_registers)?;
+        Ok(self.client.numbering())
     }
 }

@@ -22,9 +22,8 @@ impl Backup {
     /// Prepares a backup. It will contain every write acknowledged before this call, provided that the read quorum of
     /// `cluster` overlaps every write's quorum.
     pub async fn of(cluster: Cluster, accepts_minority: bool) -> Result<Self, Error> {
-        let redis_db0 = Some(cluster.client.redis_db0().name().into());
         let export = Export::of(cluster, accepts_minority, "backup").await?;
-        let header = Header { redis_db0, ..export.header() };
+        let header = export.header();
         Ok(Self { export, header })
     }
 

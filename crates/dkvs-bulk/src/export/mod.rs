@@ -120,7 +120,10 @@ impl Export {
                     format!("{}% of the keys", u64::from(resume.from.partition.number()) * 100 / PARTITIONS)
                 }
                 Section::Items => "the keys, and some items".into(),
-                Section::Registers(db) => format!("the keys, and registers up to database {db}"),
+                Section::Registers(db) => {
+                    let number = self.cluster.client.numbering().number_of_stored(db);
+                    format!("the keys, and a part of the databases, ending in database {number}")
+                }
             };
             note(&format!(
                 "going on with {}, which has {part}, from an export that began {}. Those lack any \
@@ -152,6 +155,8 @@ impl Export {
             may_lack_keys: self.is_of_server || quorum.is_ok_and(|it| it.r() + it.w() <= it.n()),
             with_items: self.cluster.client.has_registers(),
             with_bundles: !self.registers_left_out && self.cluster.client.has_registers(),
+            // The client of a single server has a ring of its own, which says nothing about the numbering.
+            redis_db0: header.redis_db0.filter(|_| !self.is_of_server),
             ..header
         }
     }

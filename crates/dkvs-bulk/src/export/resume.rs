@@ -52,7 +52,7 @@ pub(super) fn resume_point(
     if !first.ends_with(b"\n") && line::may_start(&first) {
         return Ok(Ok(ResumePoint::BEGINNING));
     }
-    let started = match Line::read(&first) {
+    let started = match Line::read(&first, header.line_numbering()) {
         Ok(Line::Start(theirs))
             if theirs.is_same(header) && !(may_resume && describes_rest(&theirs, header)) =>
         {
@@ -70,7 +70,7 @@ pub(super) fn resume_point(
         let end = std::mem::replace(&mut start, earlier);
         ends.file.seek(SeekFrom::Start(start))?;
         let line = LongLine::read(BufReader::new((&mut *ends.file).take(end - start)))?;
-        let cursor = match Line::read(&line.outline) {
+        let cursor = match Line::read(&line.outline, header.line_numbering()) {
             Ok(Line::Key { key, holds }) => {
                 let section = holds.section(&key);
                 Cursor { section, partition: section.partition_of(&key) }
@@ -92,7 +92,7 @@ pub(super) fn resume_point(
 /// resumed export leaves out.
 fn describes_rest(first: &Header, rest: &Header) -> bool {
     let scope = |it: &Header| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
-    first.format >= rest.format && scope(first) == scope(rest)
+    first.format >= rest.format && scope(first) == scope(rest) && first.redis_db0 == rest.redis_db0
 }
 
 /// Finds the ends of a file's lines, from the last to the first. A partition may be far larger than the memory.
@@ -193,7 +193,11 @@ mod tests {
 
     #[test]
     fn an_export_begins_anew_if_it_would_save_other_kinds_of_keys() {
-        for first in [Header { with_bundles: true, ..ours() }, Header { may_lack_keys: true, ..ours() }] {
+        for first in [
+            Header { with_bundles: true, ..ours() },
+            Header { may_lack_keys: true, ..ours() },
+            Header { redis_db0: Some("own".into()), ..ours() },
+        ] {
             let mut content = line::start(&first);
             for key in keys().0 {
                 writeln!(content, r#"{{"key":"{key}","value":"v"}}"#).unwrap();

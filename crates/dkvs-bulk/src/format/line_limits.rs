@@ -80,11 +80,13 @@ fn split_string(text: &[u8]) -> (&[u8], &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use dkvs::Numbering;
+
     use super::super::line::Line;
     use super::*;
 
     fn read(start: &str, piece: &str, times: usize, end: &str) -> Result<Line, String> {
-        Line::read(format!("{start}{}{end}", piece.repeat(times)).as_bytes())
+        Line::read(format!("{start}{}{end}", piece.repeat(times)).as_bytes(), Numbering::Bundles)
     }
 
     #[test]
@@ -112,7 +114,8 @@ mod tests {
             (r#"{"dkvs_export_end":true}"#, r#"{ "dkvs_export_end" : true }"#),
             (r#"{"key":"k","value":"dkvs_export"}"#, r#"{ "value": "dkvs_export", "key": "k" }"#),
         ] {
-            assert_eq!(Line::read(reordered.as_bytes()).unwrap(), Line::read(line.as_bytes()).unwrap());
+            let parse = |line: &[u8]| Line::read(line, Numbering::Bundles).unwrap();
+            assert_eq!(parse(reordered.as_bytes()), parse(line.as_bytes()));
         }
     }
 

@@ -13,8 +13,8 @@ use std::io::{self, BufRead};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use dkvs::Bytes;
 use dkvs::register::{Kind, STRING_LEN_MAX};
+use dkvs::{Bytes, Numbering};
 
 use super::line::{Content, Holds, Line, RegisterLine};
 use crate::large::Payload;
@@ -81,11 +81,11 @@ impl LongLine {
 
 impl Line {
     /// Parses an outline, and puts its values back.
-    pub(crate) fn read_outline(outline: &[u8], values: &Bytes) -> Result<Self, String> {
+    pub(crate) fn read_outline(outline: &[u8], values: &Bytes, numbering: Numbering) -> Result<Self, String> {
         // A column of the outline is not that of the line.
         let without_column =
             |error: String| error.rsplit_once(" at column ").map_or(&*error, |it| it.0).to_owned();
-        let mut line = Self::read(outline).map_err(without_column)?;
+        let mut line = Self::read(outline, numbering).map_err(without_column)?;
         line.fill_in(values)?;
         Ok(line)
     }
@@ -230,7 +230,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Line, String> {
         let LongLine { outline, values } = LongLine::read(text.as_bytes()).unwrap();
-        Line::read_outline(&outline, &values)
+        Line::read_outline(&outline, &values, Numbering::Bundles)
     }
 
     #[test]
@@ -246,7 +246,8 @@ mod tests {
                 ),
                 format!(r#"{{"db":1,"key":"k","type":"list","elements":["value","{text}"]}}"#),
             ] {
-                assert!(read(&line).unwrap() == Line::read(line.as_bytes()).unwrap(), "{shift}: {line:.40}");
+                let expected = Line::read(line.as_bytes(), Numbering::Bundles).unwrap();
+                assert!(read(&line).unwrap() == expected, "{shift}: {line:.40}");
             }
         }
     }

@@ -1,8 +1,8 @@
 //! A collection above 1 MiB is split into *parts*, one line each, so that no line is expensive to parse.
 //!
 //! ```text
-//!   {"db":1,"key":"l","type":"list","part":[1,2],"elements":["a","b"],"version":N}
-//!   {"db":1,"key":"l","type":"list","part":[2,2],"elements":["c"],"version":N}
+//!   {"db":0,"key":"l","type":"list","part":[1,2],"elements":["a","b"],"version":N}
+//!   {"db":0,"key":"l","type":"list","part":[2,2],"elements":["c"],"version":N}
 //! ```
 //! The parts must be consecutive, and are valid only if all are present.
 
@@ -10,6 +10,7 @@ use dkvs::Bytes;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::{Element, StreamElement};
 
+use super::header::Header;
 use super::line::{Holds, Line, Part, RegisterLine};
 use crate::error::InputError;
 use crate::large::{Collector, Keep, Payload, StreamCollector};
@@ -18,6 +19,8 @@ use crate::terminal::key_text;
 /// Reads the lines of a file, and joins the parts of each collection.
 pub(crate) struct Joiner {
     keep: Keep,
+    /// The header that applies to the next line.
+    pub(crate) header: Header,
     unfinished: Option<Unfinished>,
 }
 
@@ -56,16 +59,18 @@ fn stream_error(key: &[u8], error: InputError) -> InputError {
 }
 
 impl Joiner {
-    pub(crate) fn new(keep: Keep) -> Self {
-        Self { keep, unfinished: None }
+    /// `header` applies until the file has one of its own.
+    pub(crate) fn new(keep: Keep, header: Header) -> Self {
+        Self { keep, header, unfinished: None }
     }
 
     /// Parses a line. Returns `None` for a part that is not the last, and for a header in the middle of the file, which
     /// only announces a newer format. If the line is an outline, `values` has its values.
     pub(crate) fn read(&mut self, line: &[u8], values: Option<Bytes>) -> Result<Option<Line>, InputError> {
+        let numbering = self.header.line_numbering();
         let line = match values {
-            Some(values) => Line::read_outline(line, &values)?,
-            None => Line::read(line)?,
+            Some(values) => Line::read_outline(line, &values, numbering)?,
+            None => Line::read(line, numbering)?,
         };
         match line {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
@@ -84,6 +89,9 @@ impl Joiner {
             }
             line @ (Line::Start(_) | Line::Key { .. } | Line::End) => {
                 self.check_end()?;
+                if let Line::Start(header) = &line {
+                    self.header = header.clone();
+                }
                 Ok(Some(line))
             }
         }
@@ -187,10 +195,12 @@ impl Joined {
 
 #[cfg(test)]
 mod tests {
+    use dkvs::Numbering;
+
     use super::*;
 
     fn join(parts: &[(&str, &str, &str)]) -> Result<Vec<Line>, String> {
-        let mut joiner = Joiner::new(Keep::Elements);
+        let mut joiner = Joiner::new(Keep::Elements, Header::assumed_in(Numbering::Bundles));
         let line = |(key, part, member): &(_, _, _)| {
             format!(r#"{{"db":1,"key":"{key}","type":"set","part":[{part}],"elements":["{member}"]}}"#)
         };
@@ -200,8 +210,24 @@ mod tests {
     }
 
     #[test]
+    fn a_header_decides_what_the_numbers_after_it_mean() {
+        let mut joiner = Joiner::new(Keep::Elements, Header::assumed_in(Numbering::Bundles));
+        for (format, stored) in [(6, [0, 1, 16]), (7, [32, 33, 16]), (2, [0, 1, 16])] {
+            joiner.read(format!(r#"{{"dkvs_export":{format},"ring":""}}"#).as_bytes(), None).unwrap();
+            let sections = [0, 1, 16].map(|number| {
+                let line = format!(r#"{{"db":{number},"key":"k","value":"v"}}"#);
+                let Ok(Some(Line::Key { key, holds })) = joiner.read(line.as_bytes(), None) else { panic!() };
+                holds.section(&key).db()
+            });
+            assert_eq!(sections, stored.map(Some), "{format}");
+        }
+    }
+
+    #[test]
     fn parts_count_only_as_a_whole() {
-        let whole = Line::read(br#"{"db":1,"key":"k","type":"set","elements":["a","b"]}"#).unwrap();
+        let whole =
+            Line::read(br#"{"db":1,"key":"k","type":"set","elements":["a","b"]}"#, Numbering::Bundles)
+                .unwrap();
         assert_eq!(join(&[("k", "1,2", "b"), ("k", "2,2", "a")]), Ok(vec![whole]));
         let table: [(&[_], _); 6] = [
             (&[("k", "1,2", "a")], "the next part of"),

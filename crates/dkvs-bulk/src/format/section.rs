@@ -3,6 +3,7 @@
 use dkvs::Partition;
 use dkvs::register::BUNDLES;
 use dkvs_core::item::has_mark;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_driver::listing::Listing;
 
 /// A kind of keys. Files and listings have the sections in this order.
@@ -11,13 +12,29 @@ pub(crate) enum Section {
     Keys,
     /// Items, whose keys are their encoded names. They are read and written like quorum keys.
     Items,
-    /// The registers of a database. From database 16 on, the keys of a [bundle](crate::bundle), which listings omit.
+    /// The registers of a database. Or the keys of a [bundle](crate::bundle), which listings omit.
     Registers(u8),
 }
 
 impl Section {
     pub(crate) fn of_quorum_key(key: &[u8]) -> Self {
         if has_mark(key) { Self::Items } else { Self::Keys }
+    }
+
+    pub(crate) fn of(keyspace: Keyspace) -> Self {
+        match keyspace {
+            Keyspace::Quorum => Self::Keys,
+            Keyspace::Registers(db) | Keyspace::Bundle(db) => Self::Registers(db),
+        }
+    }
+
+    /// Undoes [`of`](Self::of). No Redis database has the items.
+    pub(crate) fn keyspace(self) -> Option<Keyspace> {
+        match self {
+            Self::Keys => Some(Keyspace::Quorum),
+            Self::Items => None,
+            Self::Registers(db) => Some(Keyspace::stored(db)),
+        }
     }
 
     /// The database, for a section of registers.

@@ -11,6 +11,7 @@
 
 use dkvs::register::{self, RegisterError};
 use dkvs::{Bytes, Context, Version};
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::register::state::time_at;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
@@ -18,9 +19,10 @@ use dkvs_proto::message::run::RunOutcome;
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, KeyJob, change_for, create_collection, has_live, put, set};
 use crate::error::Error;
-use crate::format::{Content, Holds, RegisterLine, Sibling};
+use crate::format::{Content, Holds, RegisterLine, Sibling, number_of};
 use crate::has_expired;
 use crate::large::{Payload, fetch, find};
+use crate::numbers::NO_NUMBER;
 
 /// The outcome for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,6 +191,9 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
     if saved.key_count == 0 {
         return Ok(0);
     }
+    if cluster.decided_numbering().await?.number(Keyspace::Bundle(db)).is_none() {
+        return Err(Error::refusal(NO_NUMBER));
+    }
     let mut found = OutgoingBundle::open(cluster, db).await?;
     let mut added = 0;
     let mut has_others = false;
@@ -201,7 +206,8 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
     if has_others {
         return Err(Error::refusal(format!(
             "it has other keys or values, and a bundle is written only as a whole. To replace them, use 'restore \
-             --db {db}', or run FLUSHDB first"
+             --db {}', or run FLUSHDB first",
+            number_of(db)
         )));
     }
     if added > 0 {

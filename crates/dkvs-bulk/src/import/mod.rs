@@ -2,10 +2,11 @@
 
 mod add;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Instant;
 
-use dkvs::register::{BUNDLES, Db0};
+use dkvs_core::keyspace::Keyspace;
 use serde::Serialize;
 
 use self::add::{AddJob, Added, add_bundle};
@@ -13,9 +14,12 @@ use crate::Report;
 use crate::bundle::{BundleLines, IncomingBundle};
 use crate::cluster::{Cluster, Pipeline};
 use crate::error::{Error, InputError, REFUSED_SHOWN, is_refusal};
-use crate::format::{Block, Holds, Input, Joiner, Line, Section, check_names, read_blocks, trimmed};
+use crate::format::{
+    Block, Header, Holds, Input, Joiner, Line, check_names, number_of, read_blocks, trimmed,
+};
 use crate::large::Keep;
-use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note, one_line};
+use crate::numbers::note_number;
+use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, one_line};
 
 #[derive(Default, Serialize)]
 struct Imported {
@@ -36,9 +40,9 @@ struct Imported {
     deleted: u64,
     refused: u64,
     seconds: f64,
-    /// The modes of Redis database 0 that would show some of the file's keys.
+    /// The number that the file gives each of its keyspaces.
     #[serde(skip)]
-    db0_modes: Vec<Db0>,
+    numbers: BTreeMap<Keyspace, u8>,
 }
 
 pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Serialize>, Error> {
@@ -46,7 +50,9 @@ pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Seria
         imported = import_lines(cluster, input) => imported?,
         () = ctrl_c() => return Err(Error::Interrupted { can_resume: true }),
     };
-    note_hidden(cluster, &imported.db0_modes).await;
+    for (&keyspace, &in_file) in &imported.numbers {
+        note_number(keyspace, in_file, cluster.client.numbering());
+    }
     Ok(Report { words: imported.in_words(), refused: imported.refused, json: imported })
 }
 
@@ -65,7 +71,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     let mut starts = 0_u64;
     let mut ends = 0_u64;
     let mut last_number = 0;
-    let mut joiner = Joiner::new(Keep::Elements);
+    let mut joiner = Joiner::new(Keep::Elements, Header::assumed_in(cluster.client.numbering()));
     let mut bundles = BundleLines::new(Keep::Elements, cluster.now());
     let bad_line = 'file: loop {
         let has_capacity = pipeline.has_capacity();
@@ -90,30 +96,33 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             last_number = number;
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
-                line => match read_line(&mut joiner, &mut bundles, line, values.take()).await {
-                    Ok(Some(Line::Start { .. })) => {
-                        starts += 1;
-                        continue;
-                    }
-                    Ok(Some(Line::End)) => {
-                        ends += 1;
-                        continue;
-                    }
-                    Ok(Some(Line::Key { key, holds })) => (key, holds),
-                    Ok(None) => {
-                        progress.update(read, || format!("{} keys", grouped(imported.keys)));
-                        // Finish the writes in flight. Nothing polls them while parts are joined or a bundle is sorted,
-                        // which may take longer than their timeouts.
-                        while let Some((key, added)) = pipeline.next().await {
-                            imported.add(key, added, &progress)?;
+                line => {
+                    match read_line(&mut joiner, &mut bundles, &mut imported.numbers, line, values.take())
+                        .await
+                    {
+                        Ok(Some(Line::Start { .. })) => {
+                            starts += 1;
+                            continue;
                         }
-                        continue;
+                        Ok(Some(Line::End)) => {
+                            ends += 1;
+                            continue;
+                        }
+                        Ok(Some(Line::Key { key, holds })) => (key, holds),
+                        Ok(None) => {
+                            progress.update(read, || format!("{} keys", grouped(imported.keys)));
+                            // Finish the writes in flight. Nothing polls them while parts are joined or a bundle is sorted,
+                            // which may take longer than their timeouts.
+                            while let Some((key, added)) = pipeline.next().await {
+                                imported.add(key, added, &progress)?;
+                            }
+                            continue;
+                        }
+                        Err(InputError::Invalid(reason)) => break 'file Some((number, reason)),
+                        Err(InputError::Spool(error)) => return Err(Error::Spool(error)),
                     }
-                    Err(InputError::Invalid(reason)) => break 'file Some((number, reason)),
-                    Err(InputError::Spool(error)) => return Err(Error::Spool(error)),
-                },
+                }
             };
-            imported.saw(holds.section(&key));
             while !pipeline.has_capacity()
                 && let Some((key, added)) = pipeline.next().await
             {
@@ -132,9 +141,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     }
     let keys = imported.keys - imported.refused;
     if (bad_line.is_some() || starts != ends) && !bundles.is_empty() {
-        progress.note(
-            "no line of the databases 16 to 31 was imported: bundles are written only from a whole file",
-        );
+        progress.note("no key of a bundle was imported: bundles are written only from a whole file");
     }
     if let Some((number, reason)) = bad_line {
         return Err(bad_file(&name, number, &one_line(&reason), keys));
@@ -160,16 +167,21 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     Ok(imported)
 }
 
-/// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle.
+/// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle. Adds the
+/// line's keyspace to `numbers`.
 async fn read_line(
     joiner: &mut Joiner,
     bundles: &mut BundleLines,
+    numbers: &mut BTreeMap<Keyspace, u8>,
     line: &[u8],
     values: Option<dkvs::Bytes>,
 ) -> Result<Option<Line>, InputError> {
     let line = joiner.read(line, values)?;
     if let Some(Line::Key { key, holds }) = &line {
         check_names(key, holds).await?;
+        if let Some(keyspace) = holds.section(key).keyspace() {
+            numbers.entry(keyspace).or_insert_with(|| joiner.header.number(keyspace));
+        }
     }
     match line {
         Some(Line::Key { key, holds: Holds::Register(line) }) if line.is_bundled() => {
@@ -201,34 +213,7 @@ fn unreadable(error: &io::Error) -> String {
     }
 }
 
-/// Warns if the mode of Redis database 0 hides keys of the file from Redis clients.
-async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
-    if modes.is_empty() || cluster.client.refresh().await.is_err() {
-        return;
-    }
-    let current = cluster.client.redis_db0().name();
-    for &mode in modes.iter().filter(|mode| mode.name() != current) {
-        let effect = match mode {
-            Db0::Quorum => "will not see the file's quorum keys",
-            Db0::Atomic => "will not see the file's registers of database 0",
-            Db0::Bundle => "find the file's keys of database 16 with SELECT 16, and not in database 0",
-        };
-        let needed = mode.name();
-        note(&format!("Redis clients {effect}: this cluster has --redis-db0 {current}, not {needed}"));
-    }
-}
-
 impl Imported {
-    fn saw(&mut self, section: Section) {
-        let mode = match section {
-            Section::Keys => Some(Db0::Quorum),
-            Section::Registers(0) => Some(Db0::Atomic),
-            Section::Registers(db) if db == BUNDLES.start => Some(Db0::Bundle),
-            Section::Items | Section::Registers(_) => None,
-        };
-        self.db0_modes.extend(mode.filter(|mode| !self.db0_modes.contains(mode)));
-    }
-
     /// Counts a key. A refused one does not end the import.
     fn add(
         &mut self,
@@ -272,14 +257,13 @@ impl Imported {
     ) -> Result<(), Error> {
         match added {
             Ok(added) => {
-                self.saw(Section::Registers(bundle.db));
                 self.written += added;
                 self.registers += added;
                 self.known += bundle.key_count - added;
             }
             Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += bundle.key_count;
-                progress.note(&format!("database {} was not imported: {error}", bundle.db));
+                progress.note(&format!("database {} was not imported: {error}", number_of(bundle.db)));
             }
             Err(error) => return Err(error.after(self.keys - self.refused)),
         }

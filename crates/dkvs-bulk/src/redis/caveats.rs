@@ -38,7 +38,7 @@ pub(super) fn of_server(source: &Source) -> Vec<String> {
     {
         let flags = String::from_iter(events.chars().filter(|flag| flag.is_ascii_graphic() && *flag != 'm'));
         caveats.push(format!(
-            "an import copies no settings. For keyspace notifications, select a bundle such as database 16, and send \
+            "an import copies no settings. For keyspace notifications, select the database, and send \
              CONFIG SET notify-keyspace-events {flags}"
         ));
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use dkvs::register::{BUNDLES, Db0};
 use dkvs::{Bytes, WallMs};
+use dkvs_core::numbering::{LOW_NUMBERS, NoDatabase, is_database};
+use dkvs_proto::message::refused::USE_BUNDLE;
 use serde::Serialize;
 
 use super::caveats;
@@ -19,12 +20,13 @@ use super::read::{Wanted, read};
 use super::resume::{Resume, ScanPosition};
 use super::source::Source;
 use super::topology::Topology;
+use crate::Report;
 use crate::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
 use crate::cluster::{Cluster, Pipeline, UNKNOWN_TIME};
 use crate::error::{Error, InputError, is_refusal, with_progress};
+use crate::format::{Section, number_of};
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note};
-use crate::{DB0_IS_QUORUM, Report};
 
 /// The approximate maximum bytes of values that wait in this process to be written.
 const BATCH_LEN_MAX: usize = 16 << 20;
@@ -57,19 +59,20 @@ struct Affected {
     example: Option<Bytes>,
 }
 
-/// Copies into the database `db`, or into quorum keys if `db` is `None`. `may_replace` allows replacing a bundle that
-/// has keys. An import into a bundle saves its progress in the directory `resume_in`, if given.
+/// Copies into the database `number`, or else into that of the URL. `may_replace` allows replacing a bundle that has
+/// keys. An import into a bundle saves its progress in the directory `resume_in`, if given.
 pub async fn import_redis(
     cluster: &Cluster,
     seed: &RedisServer,
-    db: Option<u8>,
+    number: Option<u8>,
     may_replace: bool,
     resume_in: Option<&Path>,
 ) -> Result<Report<impl Serialize>, Error> {
-    let into = Destination { cluster, db: database_for(cluster, db).await?, may_replace };
+    let db = destination_of(cluster, number.map_or(seed.url.database, i64::from)).await?.db();
+    let into = Destination { cluster, db, may_replace };
     if resume_in.is_some() && into.bundle().is_none() {
         return Err(Error::Usage(
-            "--resume is for a bundle, such as --db 16. Any other import goes on if you run it again".into(),
+            "--resume is for a bundle. Any other import goes on if you run it again".into(),
         ));
     }
     let mut imported = Imported::default();
@@ -90,9 +93,8 @@ pub async fn import_redis(
     }
     imported.note_left_out();
     if imported.needs_registers {
-        let db = if into.cluster.client.redis_db0() == Db0::Quorum { 16 } else { 0 };
         note(&format!(
-            "hashes, lists, sets, sorted sets and streams cannot be quorum keys: to copy them too, add --db {db}"
+            "hashes, lists, sets, sorted sets and streams cannot be quorum keys: to copy them too, {USE_BUNDLE}"
         ));
     }
     if into.bundle().is_none() {
@@ -100,37 +102,28 @@ pub async fn import_redis(
     } else {
         note("this is no snapshot: if clients still write to Redis, stop them and import again with --yes");
     }
-    // Without `--db` the user has requested only strings, and scripts rely on exit status 0 despite other types. So
-    // only keys that kept changing count as failures then.
+    // In the old numbering, an import without `--db` into quorum keys is a request for only the strings, and scripts
+    // rely on exit status 0 despite other types. So only keys that kept changing count as failures then.
+    let wants_strings = number.is_none() && into.db.is_none() && seed.url.database == 0;
     let refused =
-        if into.db.is_some() { imported.left_out.keys() } else { imported.left_out.keys_for(KEPT_CHANGING) };
+        if wants_strings { imported.left_out.keys_for(KEPT_CHANGING) } else { imported.left_out.keys() };
     imported.ok = refused == 0;
     Ok(Report { words: imported.in_words(), json: imported, refused })
 }
 
-/// Resolves `--db` to the database in which Redis clients find those keys. Warns if they will not see the keys.
-async fn database_for(cluster: &Cluster, db: Option<u8>) -> Result<Option<u8>, Error> {
-    if db.is_none() {
-        if cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() != Db0::Quorum {
-            let mode = if cluster.client.redis_db0() == Db0::Atomic { "atomic" } else { "a bundle" };
-            note(&format!(
-                "Redis clients will not see these keys, because database 0 is {mode} in this cluster: add --db 0"
-            ));
-        }
-        return Ok(None);
-    }
+/// The keys that Redis clients of the cluster find under this number.
+async fn destination_of(cluster: &Cluster, number: i64) -> Result<Section, Error> {
+    let unknown =
+        || Error::Usage(format!("DKVS has no database {number}, so name another with --db: {NoDatabase}"));
+    let number = u8::try_from(number).ok().filter(|number| is_database(*number)).ok_or_else(unknown)?;
     cluster.refresh().await?;
-    if db == Some(0) {
-        match cluster.client.redis_db0() {
-            Db0::Bundle => return Ok(Some(BUNDLES.start)),
-            Db0::Quorum => note(&format!(
-                "{DB0_IS_QUORUM}. Redis clients will see these keys only if all servers run with --redis-db0 atomic. \
-                 For --redis-db0 bundle, import with --db 16"
-            )),
-            Db0::Atomic => {}
-        }
-    }
-    Ok(db)
+    // The other numbers have their meaning even before the servers have met.
+    let numbering = if LOW_NUMBERS.contains(&number) {
+        cluster.decided_numbering().await?
+    } else {
+        cluster.client.numbering()
+    };
+    numbering.keyspace(number).map(Section::of).ok_or_else(unknown)
 }
 
 async fn import(
@@ -199,7 +192,7 @@ async fn import(
             return Err(not_imported(format!(
                 "database {} is a bundle, which takes all keys or none, and it would lack {}. Delete or shorten such \
                  keys in Redis, or MOVE them to another database, and run the import again",
-                bundled.db,
+                number_of(bundled.db),
                 counted(imported.left_out.keys(), "key")
             )));
         }
@@ -378,12 +371,12 @@ impl Imported {
         bundle::compare(wanted, &mut found, is_same_time, count).await?;
         self.written += added.keys + changed.keys;
         self.deleted += extra.keys;
-        let db = wanted.db;
+        let number = number_of(wanted.db);
         let refuse = |reason: String| Err(Error::refusal(reason));
         // A wrong URL, or a Redis that has restarted empty, is more likely than a wish to delete all keys.
         if wanted.key_count == 0 && extra.keys > 0 {
             return refuse(format!(
-                "the database in Redis is empty, and database {db} here has {}. Check the URL and its database \
+                "the database in Redis is empty, and database {number} here has {}. Check the URL and its database \
                  number. To empty the bundle, run FLUSHDB in it",
                 counted(extra.keys, "key")
             ));
@@ -398,7 +391,7 @@ impl Imported {
             // read all keys again.
             self.resume.take().into_iter().for_each(Resume::remove);
             return refuse(format!(
-                "database {db} is a bundle, which an import replaces as a whole. That would {}. Add --yes if you \
+                "database {number} is a bundle, which an import replaces as a whole. That would {}. Add --yes if you \
                  are sure",
                 effects.join(", and ")
             ));

@@ -24,6 +24,7 @@ use super::url::RedisUrl;
 use crate::bundle::{BundleCollector, Collected};
 use crate::cluster::Clock;
 use crate::error::Error;
+use crate::format::number_of;
 use crate::large::{adopt_salt, salt};
 use crate::terminal::{ago, note};
 
@@ -229,7 +230,7 @@ impl Identity {
         Ok(Self {
             release: env!("CARGO_PKG_VERSION").into(),
             from_database: url.database,
-            into_database: db,
+            into_database: number_of(db),
             run_ids,
             slots: topology.slots(),
         })

@@ -7,7 +7,7 @@ use super::merge::Merge;
 use super::tally::Tally;
 use crate::bundle::{self, BundleCollector, BundleLines, Difference, IncomingBundle, OutgoingBundle};
 use crate::error::{Error, is_refusal};
-use crate::format::{Holds, Name, Section};
+use crate::format::{Holds, Name, Section, number_of};
 use crate::terminal::{Progress, grouped, note};
 
 impl Restore {
@@ -15,18 +15,18 @@ impl Restore {
     /// restored.
     pub(super) async fn check_bundles(&self) -> Result<(), Error> {
         let saved = self.summary.databases.keys().copied().filter(|db| Section::Registers(*db).is_bundle());
-        let saved: Vec<_> = saved.filter(|db| self.has_db(Some(*db))).collect();
+        let saved: Vec<_> = saved.filter(|db| self.has(Section::Registers(*db))).collect();
         if saved.iter().any(|db| self.covers_bundle(*db)) {
             self.cluster.require_bundles().await.map_err(Error::of_registers)?;
         }
         let in_use = self.bundles_in_use().await?;
-        if self.selection.prefix.is_some() && !(saved.is_empty() && in_use.is_empty()) {
+        if self.prefix.is_some() && !(saved.is_empty() && in_use.is_empty()) {
             note(
-                "--prefix leaves out the databases 16 to 31: a bundle is restored only as a whole, as with --db 16",
+                "--prefix leaves out the databases that are bundles: each is restored only as a whole, with --db",
             );
         } else if !self.summary.header.with_bundles && in_use.iter().any(|db| !saved.contains(db)) {
             note(
-                "the file is of an older release, which has no bundles, so the databases 16 to 31 stay as they are",
+                "the file is of an older release, which has no bundles, so those of the cluster stay as they are",
             );
         }
         Ok(())
@@ -67,7 +67,7 @@ impl Restore {
                 Err(Error::Cluster(error)) if is_refusal(&error) => {
                     return Err(Error::NotChanged(format!(
                         "database {} was not restored: {error}",
-                        saved.db
+                        number_of(saved.db)
                     )));
                 }
                 Err(error) => return Err(error.of_registers()),
@@ -76,8 +76,8 @@ impl Restore {
         Ok(())
     }
 
-    fn covers_bundle(&self, db: u8) -> bool {
-        self.selection.prefix.is_none() && self.has_db(Some(db))
+    pub(super) fn covers_bundle(&self, db: u8) -> bool {
+        self.prefix.is_none() && self.has(Section::Registers(db))
     }
 
     /// The cluster's bundles that have keys and that `--db` selects.
@@ -86,7 +86,7 @@ impl Restore {
             return Ok(Vec::new());
         }
         let in_use = self.cluster.bundles_in_use().await.map_err(Error::of_registers)?;
-        Ok(in_use.into_iter().filter(|db| self.has_db(Some(*db))).collect())
+        Ok(in_use.into_iter().filter(|db| self.has(Section::Registers(*db))).collect())
     }
 
     /// Restores one bundle. Returns a copy of `before` with the bundle's keys added, so that a failed write adds none.

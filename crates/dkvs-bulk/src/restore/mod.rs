@@ -14,34 +14,43 @@ mod key;
 
 mod bundle;
 
+mod numbering;
+
 mod tally;
 
-use dkvs::Bytes;
-use dkvs::register::{DATABASES, Db0};
+use std::time::Duration;
+
+use dkvs::register::DATABASES;
+use dkvs::{Bytes, Numbering};
 use dkvs_core::item::ItemName;
+use dkvs_core::numbering::NoDatabase;
 use dkvs_driver::listing::Listing;
 
 use self::archive::Archive;
 pub use self::key::Pass;
 use self::key::RestoreJob;
 use self::merge::{Merge, Pair};
+use self::numbering::change_in_words;
 use self::tally::Tally;
-use crate::DB0_IS_QUORUM;
 use crate::cluster::{Cluster, Pipeline};
 use crate::error::Error;
 use crate::format::{Contents, Input, Section};
-use crate::terminal::{Progress, grouped, note, one_line, until_ctrl_c};
+use crate::terminal::{Progress, grouped, note, until_ctrl_c};
 use crate::verify::{MAY_LACK_KEYS, Summary};
 
 /// The keys to restore. A prefix excludes all bundles.
 pub struct Selection {
     pub prefix: Option<Bytes>,
-    pub db: Option<u8>,
+    /// The number that a database had in the file's cluster.
+    pub number: Option<u8>,
 }
 
 /// A verified file, and the cluster that it is restored to.
 pub struct Restore {
-    selection: Selection,
+    prefix: Option<Bytes>,
+    /// The only section to restore, if the user has named a database.
+    only: Option<Section>,
+    new_numbering: Option<Numbering>,
     archive: Archive,
     summary: Summary,
     cluster: Cluster,
@@ -52,20 +61,24 @@ impl Restore {
     /// acknowledged writes.
     pub async fn open<E: From<Error>>(
         input: Input,
-        selection: Selection,
+        Selection { prefix, number }: Selection,
         cluster: impl Future<Output = Result<Cluster, E>>,
     ) -> Result<Self, E> {
         let archive = Archive::open(input).await?;
         let summary = archive.verify().await?;
-        if summary.header.registers_left_out && selection.db.is_some() {
+        let only = number.map(|number| section_of(number, &summary, prefix.is_some())).transpose()?;
+        if summary.header.registers_left_out && only.is_some_and(|only| only != Section::Keys) {
             return Err(archive.bad("it was made without registers, so --db has nothing to restore").into());
         }
-        let restore = Self { selection, archive, summary, cluster: cluster.await? };
+        let mut restore =
+            Self { prefix, only, new_numbering: None, archive, summary, cluster: cluster.await? };
         // This also replaces the view of an empty server, by which the cluster would have no items or bundles.
         restore.cluster.try_learn_time().await;
         restore.check_registers().await?;
         restore.check_items().await?;
         restore.check_bundles().await?;
+        restore.new_numbering = restore.choose_numbering().await?;
+        restore.check_numbers().await?;
         restore.remark();
         Ok(restore)
     }
@@ -75,7 +88,7 @@ impl Restore {
         let mut plan = Tally::default();
         until_ctrl_c(self.walk(Pass::Plan, &mut plan)).await?;
         plan.check_none_refused()?;
-        if plan.keys() == 0 && (self.selection.prefix.is_some() || self.selection.db.is_some()) {
+        if plan.keys() == 0 && (self.prefix.is_some() || self.only.is_some()) {
             return Err(Error::NotChanged(
                 "no key of the file or the cluster matches: check --prefix and --db".into(),
             ));
@@ -90,7 +103,7 @@ impl Restore {
 
     pub async fn apply(&self, pass: Pass) -> Result<Tally, Error> {
         let mut done = Tally::default();
-        match until_ctrl_c(self.walk(pass, &mut done)).await.and_then(|()| done.check_none_refused()) {
+        match until_ctrl_c(Box::pin(self.change(pass, &mut done))).await {
             Ok(()) => Ok(done),
             Err(cause) => Err(Error::PartlyRestored { cause: cause.into(), changed: done.changes() }),
         }
@@ -98,12 +111,36 @@ impl Restore {
 
     pub fn in_words(&self, plan: &Tally) -> String {
         let title = self.summary.title(self.cluster.timestamp());
-        format!("{} is {title}. Restoring it will\n{}", self.archive.name, plan.table())
+        let mut text =
+            format!("{} is {title}. Restoring it will\n{}", self.archive.name, plan.table(self.numbering()));
+        if let Some(numbering) = self.new_numbering {
+            text += &format!("\n{}", change_in_words(numbering));
+        }
+        text
+    }
+
+    pub fn json(&self, tally: &Tally, is_dry_run: bool, time: Duration) -> serde_json::Value {
+        let mut json = tally.json(self.numbering(), is_dry_run, time);
+        json["new_redis_db0"] = self.new_numbering.map(Numbering::name).into();
+        json
+    }
+
+    /// Changes the keys and the numbering, in the order that leaves no key without a number.
+    async fn change(&self, pass: Pass, done: &mut Tally) -> Result<(), Error> {
+        if self.new_numbering == Some(Numbering::Bundles) {
+            self.renumber(Numbering::Bundles).await?;
+        }
+        self.walk(pass, done).await?;
+        if let Some(old @ Numbering::Old(_)) = self.new_numbering {
+            self.renumber(old).await?;
+        }
+        done.check_none_refused()
     }
 
     /// Fails before the first write if the file has registers, and the cluster cannot store them.
     async fn check_registers(&self) -> Result<(), Error> {
-        let Some(&db) = self.summary.databases.keys().find(|db| **db < DATABASES && self.has_db(Some(**db)))
+        let Some(&db) =
+            self.summary.databases.keys().find(|db| **db < DATABASES && self.has(Section::Registers(**db)))
         else {
             return Ok(());
         };
@@ -113,9 +150,12 @@ impl Restore {
     /// Fails before the first write if the file has items, and the cluster cannot list them. Warns if the file predates
     /// items.
     async fn check_items(&self) -> Result<(), Error> {
-        if self.summary.items > 0 && self.has_db(None) {
+        if self.summary.items > 0 && self.has(Section::Items) {
             self.cluster.has_keys(Listing::Items).await?;
-        } else if !self.summary.header.with_items && self.has_db(None) && self.cluster.has_items().await? {
+        } else if !self.summary.header.with_items
+            && self.has(Section::Items)
+            && self.cluster.has_items().await?
+        {
             note(
                 "the file is of an older release, which has no items, so those of the cluster stay as they are",
             );
@@ -126,30 +166,18 @@ impl Restore {
     /// Warns of effects that a user may not expect.
     fn remark(&self) {
         let header = &self.summary.header;
-        let mode = self.cluster.client.redis_db0();
         if header.registers_left_out {
             note("the file was made without registers and bundles, so those of the cluster stay as they are");
         }
         if header.may_lack_keys {
             note(&format!("{MAY_LACK_KEYS}, so quorum keys that it lacks stay as they are"));
         }
-        if let Some(other) = header.redis_db0.as_deref().filter(|other| *other != mode.name()).map(one_line) {
-            note(&format!(
-                "Redis database 0 was {other} in the backup, and is {} here. A restore does not change that: Redis \
-                 clients find their keys once all servers run with --redis-db0 {other}",
-                mode.name()
-            ));
-        } else if self.selection.db == Some(0) && mode == Db0::Quorum {
-            note(DB0_IS_QUORUM);
-        } else if self.selection.db == Some(0) && mode == Db0::Bundle {
-            note("--db 0 means registers, but in this cluster Redis database 0 is a bundle: use --db 16");
-        }
     }
 
-    /// Whether the restore covers this database. `None` stands for the quorum keys and items.
-    fn has_db(&self, db: Option<u8>) -> bool {
-        (self.selection.db.is_none() || self.selection.db == db)
-            && !(db.is_some() && self.summary.header.registers_left_out)
+    /// Whether the restore covers this section.
+    fn has(&self, section: Section) -> bool {
+        self.only.is_none_or(|only| only == section)
+            && !(section.db().is_some() && self.summary.header.registers_left_out)
     }
 
     /// Whether the restore may touch this key. A key that the file lacks is left alone if the export may have missed
@@ -162,8 +190,8 @@ impl Restore {
             Section::Registers(_) => false,
         };
         let key = ItemName::of(&name.key).map_or(&name.key[..], |item| item.partition_key);
-        self.has_db(name.db())
-            && key.starts_with(self.selection.prefix.as_deref().unwrap_or_default())
+        self.has(name.section())
+            && key.starts_with(self.prefix.as_deref().unwrap_or_default())
             && (saved.is_some() || !may_be_missed)
     }
 
@@ -177,7 +205,7 @@ impl Restore {
             let in_use = self.cluster.databases_in_use().await.map_err(Error::of_registers)?;
             sections.extend(in_use.into_iter().map(Section::Registers));
         }
-        sections.retain(|section| self.has_db(section.db()) && !section.is_bundle());
+        sections.retain(|section| self.has(*section) && !section.is_bundle());
         Ok(sections)
     }
 
@@ -190,12 +218,13 @@ impl Restore {
         let mut progress = Progress::new(Some(self.archive.len));
         let mut pipeline = Pipeline::new(&self.cluster);
         let mut is_merged = false;
+        let numbering = self.numbering();
         let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
         loop {
             let has_capacity = pipeline.has_capacity();
             tokio::select! {
                 biased;
-                Some((name, outcome)) = pipeline.next() => tally.add(name, outcome, &progress)?,
+                Some((name, outcome)) = pipeline.next() => tally.add(name, outcome, numbering, &progress)?,
                 pair = merge.next(), if !is_merged && has_capacity => match pair? {
                     Some(pair) if self.covers(&pair) => pipeline.push(RestoreJob::new(pair, pass)),
                     Some(_) => {}
@@ -209,5 +238,16 @@ impl Restore {
             progress.update(merge.file_bytes(), || format!("{doing}: {} keys", grouped(tally.keys())));
         }
         Box::pin(self.walk_bundles(merge, pass, tally, &mut progress)).await
+    }
+}
+
+/// The section that `--db` selects.
+fn section_of(number: u8, summary: &Summary, has_prefix: bool) -> Result<Section, Error> {
+    match summary.header.keyspace(number).map(Section::of) {
+        Some(section) if has_prefix && section.is_bundle() => Err(Error::Usage(format!(
+            "database {number} is a bundle, which is restored only as a whole: leave out --prefix"
+        ))),
+        Some(section) => Ok(section),
+        None => Err(Error::Usage(NoDatabase.to_string())),
     }
 }

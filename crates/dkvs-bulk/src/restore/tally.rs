@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dkvs::Numbering;
 use dkvs_core::item::ItemName;
 use serde_json::json;
 
@@ -42,6 +43,7 @@ impl Tally {
         &mut self,
         name: Name,
         outcome: Result<Effect, Error>,
+        numbering: Numbering,
         progress: &Progress,
     ) -> Result<(), Error> {
         match outcome {
@@ -49,7 +51,7 @@ impl Tally {
             Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
-                    progress.note(&format!("{}: {error}", shown(&name)));
+                    progress.note(&format!("{}: {error}", shown(&name, numbering)));
                 }
             }
             Err(error) => return Err(error.at_key(name.db(), &name.key)),
@@ -88,7 +90,7 @@ impl Tally {
     }
 
     /// The plan, with a line for each kind of change.
-    pub(super) fn table(&self) -> String {
+    pub(super) fn table(&self, numbering: Numbering) -> String {
         let counts = [self.added.keys, self.replaced.keys, self.deleted.keys, self.same, self.gone];
         let digits = grouped(counts.into_iter().fold(0, u64::max)).len();
         let row = |verb: &str, keys: u64, remark: String| {
@@ -96,9 +98,9 @@ impl Tally {
             vec![format!("  {verb:7}  {:>digits$}  {unit}", grouped(keys)), remark]
         };
         let mut rows = vec![
-            row("add", self.added.keys, self.added.examples()),
-            row("replace", self.replaced.keys, self.replaced.examples()),
-            row("delete", self.deleted.keys, self.deleted.examples()),
+            row("add", self.added.keys, self.added.examples(numbering)),
+            row("replace", self.replaced.keys, self.replaced.examples(numbering)),
+            row("delete", self.deleted.keys, self.deleted.examples(numbering)),
             row("keep", self.same, "as in the backup".into()),
         ];
         if self.gone > 0 {
@@ -127,13 +129,13 @@ impl Tally {
         parts.map(|(count, what)| format!("{} {what}", grouped(count))).collect::<Vec<_>>().join(", ")
     }
 
-    pub fn json(&self, is_dry_run: bool, time: Duration) -> serde_json::Value {
+    pub(super) fn json(&self, numbering: Numbering, is_dry_run: bool, time: Duration) -> serde_json::Value {
         json!({
             "ok": true,
             "dry_run": is_dry_run,
-            "added": self.added.json(),
-            "replaced": self.replaced.json(),
-            "deleted": self.deleted.json(),
+            "added": self.added.json(numbering),
+            "replaced": self.replaced.json(numbering),
+            "deleted": self.deleted.json(numbering),
             "unchanged": self.same,
             "expired": self.gone,
             "kept": self.kept,
@@ -152,8 +154,8 @@ impl Group {
         self.names.truncate(NAMES_MAX);
     }
 
-    fn examples(&self) -> String {
-        let mut text = self.names.iter().map(shown).collect::<Vec<_>>().join(", ");
+    fn examples(&self, numbering: Numbering) -> String {
+        let mut text = self.names.iter().map(|name| shown(name, numbering)).collect::<Vec<_>>().join(", ");
         if self.keys > self.names.len() as u64 {
             text.push_str(", ...");
             if self.registers > 0 {
@@ -163,11 +165,11 @@ impl Group {
         text
     }
 
-    fn json(&self) -> serde_json::Value {
+    fn json(&self, numbering: Numbering) -> serde_json::Value {
         let example = |name: &Name| {
             let mut example = json!(name_json(&name.key));
             if let Some(db) = name.db() {
-                example["db"] = db.into();
+                example["db"] = numbering.number_of_stored(db).into();
             }
             example
         };
@@ -177,9 +179,9 @@ impl Group {
 }
 
 /// A name on one short line.
-fn shown(name: &Name) -> String {
+fn shown(name: &Name, numbering: Numbering) -> String {
     match (name.db(), ItemName::of(&name.key)) {
-        (Some(db), _) => format!("{} in database {db}", quoted(&name.key)),
+        (Some(db), _) => format!("{} in database {}", quoted(&name.key), numbering.number_of_stored(db)),
         (None, Some(item)) => format!("{} / {}", quoted(item.partition_key), quoted(item.sort_key)),
         (None, None) => quoted(&name.key),
     }

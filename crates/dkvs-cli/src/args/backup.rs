@@ -4,15 +4,15 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::builder::ValueHint;
+use dkvs_core::numbering;
 
 use super::bytes;
-use super::numbers::any_database;
 
 pub(super) const BACKUP_HELP: &str = "\
 The cluster keeps running. The backup has every write that was acknowledged
 before it began. A key that changes meanwhile is in it with its old or its new
 value. If too few servers answer to find every key, the backup fails. Each
-bundle, which is a database from 16 to 31, is saved as it was at one moment.
+bundle, which is a database from 0 to 31, is saved as it was at one moment.
 
 The backup grows in FILE.partial, which becomes FILE at the end. So a failure
 leaves an older FILE as it was. Only its owner may read the file. It is gzip,
@@ -41,13 +41,17 @@ an interruption, run it again with --yes.
 
 Stop the programs that write these keys first. The restore goes key by key: it
 undoes a write that comes before it reaches the key, and keeps a later one. A
-bundle, which is a database from 16 to 31, is replaced in one step. --prefix
+bundle, which is a database from 0 to 31, is replaced in one step. --prefix
 leaves bundles out.
+
+Without --db and --prefix, the Redis databases get the numbers that they had in
+the backup. If that changes the cluster's numbering, the restore says so, and
+needs the role admin.
 
 Examples:
   dkvs-client restore monday.gz --dry-run
   dkvs-client restore monday.gz --prefix user:
-  dkvs-client restore monday.gz --db 16 --yes";
+  dkvs-client restore monday.gz --db 0 --yes";
 
 /// What to restore, and whether to ask.
 #[derive(Debug, clap::Args)]
@@ -59,8 +63,8 @@ pub(crate) struct RestoreOp {
     /// Restore only the keys, partition keys and registers that start with these bytes
     #[arg(long, value_parser = bytes())]
     pub(crate) prefix: Option<Bytes>,
-    /// Restore only this database: registers in 0 to 15, or a bundle in 16 to 31
-    #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
+    /// Restore only the database that had this number in the backup
+    #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
     pub(crate) db: Option<u8>,
     /// Only say what would be added, replaced and deleted
     #[arg(long)]

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueHint};
 use dkvs_bulk::RedisUrl;
+use dkvs_core::numbering;
 
 use super::backup::{BACKUP_HELP, RestoreOp, VERIFY_HELP};
 use super::bytes;
-use super::numbers::any_database;
 use crate::failure::Failure;
 
 const KEYS_HELP: &str = "\
@@ -33,11 +33,11 @@ The file has a line of JSON for each key:
   {\"key\":\"color\",\"value\":\"green\",\"written\":[1766076778123,0],\"expires\":...}
   {\"key\":\"cart\",\"siblings\":[{\"value\":\"apples\",...},{\"value\":\"pears\",...}]}
   {\"partition\":\"room:7\",\"sort\":\"0001\",\"value\":\"hello\",...}
-  {\"db\":1,\"key\":\"visits\",\"type\":\"string\",\"value\":\"7\",\"version\":1766076778123001}
-  {\"db\":1,\"key\":\"jobs\",\"type\":\"list\",\"elements\":[\"a\",\"b\"],\"version\":...}
-docs/reference/export.md explains the fields. The last two examples are
-registers. They need a majority of their servers; if there is none, an export
-with -r 1 leaves them out, and says so.
+  {\"db\":0,\"key\":\"visits\",\"type\":\"string\",\"value\":\"7\",\"version\":1766076778123001}
+  {\"db\":0,\"key\":\"jobs\",\"type\":\"list\",\"elements\":[\"a\",\"b\"],\"version\":...}
+docs/reference/export.md explains the fields. The last two examples are keys of
+a Redis database. They need a majority of their servers; if there is none, an
+export with -r 1 leaves them out, and says so.
 
 The export grows in FILE.partial, which becomes FILE at the end. After an
 interruption it begins anew, unless you add --resume. Then it goes on with a
@@ -46,7 +46,7 @@ changes. A FILE that ends in .gz is compressed, and cannot be resumed.
 
 An export does not show a single moment. A key that changes meanwhile is in the
 file with its old or its new value. But each bundle, which is a database from
-16 to 31, is saved as it was at one moment.
+0 to 31, is saved as it was at one moment.
 
 Examples:
   dkvs-client export all.jsonl
@@ -60,7 +60,7 @@ From a file of 'dkvs-client export':
   To replace and delete keys, use 'dkvs-client restore'.
   A register is written only if it has no value, and gets a higher version than
   in the file.
-  A bundle, which is a database from 16 to 31, is written in one step, unless
+  A bundle, which is a database from 0 to 31, is written in one step, unless
   it has other keys.
   A line needs only \"key\" and \"value\", so other programs can write such
   files too.
@@ -70,13 +70,13 @@ From a running Redis or Valkey:
   --check tells whether its keys and commands would fit, and how to import
   them. It needs no cluster, and looks at all databases unless the URL names
   one.
-  With --db, such as --db 16, strings, hashes, lists, sets, sorted sets and
-  streams are copied into that Redis database, with their expiries. A stream
-  keeps its groups, consumers and pending entries.
+  Strings, hashes, lists, sets, sorted sets and streams are copied with their
+  expiries, into the database with the same number unless --db names another.
+  A stream keeps its groups, consumers and pending entries.
   Other types, strings over 64 MiB and collections over 1 GiB are named, and
   the exit status is then 4.
-  Without --db, strings become the keys of put and get, and all other keys are
-  only named.
+  With --db 100, strings become the keys of put and get, which take no other
+  type.
   The value in Redis replaces the one in the cluster. A second run does not
   delete keys that Redis has lost since. Any node of a Redis Cluster stands for
   all its masters; the import fails if slots move meanwhile.
@@ -95,8 +95,8 @@ Examples:
   dkvs-client import all.jsonl.gz
   zstd -dc all.jsonl.zst | dkvs-client import -
   dkvs-client import redis://127.0.0.1:6379 --check
-  dkvs-client import redis://127.0.0.1:6379/0 --db 16
-  dkvs-client import rediss://:PASSWORD@HOST:6379 --db 16 --cacert ca.pem";
+  dkvs-client import redis://127.0.0.1:6379/0
+  dkvs-client import rediss://:PASSWORD@HOST:6379/2 --db 5 --cacert ca.pem";
 
 /// Operations on all keys.
 #[derive(Debug, Subcommand)]
@@ -125,14 +125,14 @@ pub(crate) enum BulkOp {
         #[arg(value_name = "FILE|URL", value_hint = ValueHint::FilePath)]
         #[arg(value_parser = OsStringValueParser::new().try_map(Source::read))]
         source: Source,
-        /// Copy from Redis into this database: registers in 0 to 15, or a bundle in 16 to 31
-        #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
+        /// Copy from Redis into this database, instead of the one that the URL names
+        #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
         db: Option<u8>,
         /// Let an import from Redis replace a bundle that has keys, and delete those that Redis lacks
         #[arg(long, conflicts_with = "check")]
         yes: bool,
         /// Keep the progress of an import into a bundle in this directory, and go on from there
-        #[arg(long, value_name = "DIR", requires = "db", value_hint = ValueHint::DirPath)]
+        #[arg(long, value_name = "DIR", conflicts_with = "check", value_hint = ValueHint::DirPath)]
         resume: Option<PathBuf>,
         /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not
         #[arg(long, conflicts_with = "db")]
@@ -167,7 +167,7 @@ pub(crate) struct KeysOp {
     #[arg(long, conflicts_with = "db")]
     pub(crate) partitions: bool,
     /// List the keys of this database instead: registers in 0 to 15, or a bundle in 16 to 31
-    #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
+    #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
     pub(crate) db: Option<u8>,
     /// Show the kind, size and time to live of each key. This reads the keys
     #[arg(short, long, conflicts_with = "count")]
@@ -194,17 +194,17 @@ pub(crate) struct TlsFiles {
 impl BulkOp {
     /// Refuses options that do not apply to the source of an import.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        let Self::Import { source, db, yes, check, tls, .. } = self else { return Ok(()) };
+        let Self::Import { source, db, yes, resume, check, tls, .. } = self else { return Ok(()) };
         let usage = |text: &str| Err(Failure::Usage(text.into()));
         let url = if let Source::Redis(url) = source { Some(url) } else { None };
         if url.is_none() && db.is_some() {
-            usage("--db applies only to an import from Redis: in a file, each register names its database")
+            usage("--db applies only to an import from Redis: in a file, each line names its database")
         } else if url.is_none() && *yes {
             usage(
                 "--yes applies only to an import from Redis: to replace keys from a file, use 'dkvs-client restore'",
             )
-        } else if db.is_none() && *yes {
-            usage("--yes applies only to an import into a bundle: name it, as with --db 16")
+        } else if url.is_none() && resume.is_some() {
+            usage("--resume applies only to an import from Redis: that of a file goes on if you run it again")
         } else if url.is_none() && *check {
             usage("--check needs the URL of a Redis, such as redis://127.0.0.1:6379")
         } else if !url.is_some_and(|url| url.is_tls) && (tls.cacert.is_some() || tls.cert.is_some()) {

@@ -3,13 +3,14 @@
 
 use std::rc::Rc;
 
+use dkvs_core::numbering::Numbering;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Outcome as RequestOutcome;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::Operation;
-use dkvs_proto::message::client::{ClientAnswer, Failure, List};
+use dkvs_proto::message::client::{ClientAnswer, Failure, List, NAMESPACE_0};
 use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
 use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
@@ -123,6 +124,12 @@ impl Dispatcher {
     }
 
     pub(super) fn list_registers(&self, list: List, db: u8, reply: ClientReply) {
+        if db == 0 && self.owners.peers.ring.features().numbering() == Numbering::Bundles {
+            let reason =
+                "this client does not know the databases 0 to 15: upgrade dkvs-client, or the crate dkvs";
+            return reply.refuse(Refusal::Invalid(reason.into()));
+        }
+        let db = if db == NAMESPACE_0 { 0 } else { db };
         let expired_before = self.registers.expired_before();
         self.list(reply, async move |replica| replica.list_registers(list, db, expired_before).await);
     }

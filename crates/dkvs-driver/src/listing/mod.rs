@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::item::{ItemName, SORT_KEY_LEN_MAX};
+use dkvs_core::membership::features::{Features, NUMBERING_PROTOCOL};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::Count;
@@ -104,8 +105,11 @@ impl Listing {
         if let Self::Registers(_) = self { name.slice(name.len().min(1)..) } else { name }
     }
 
-    fn request(self, list: wire::List) -> ClientRequest {
+    fn request(self, list: wire::List, features: Features) -> ClientRequest {
         match self {
+            Self::Registers(0) if features.speaks(NUMBERING_PROTOCOL) => {
+                ClientRequest::ListRegisters { list, db: wire::NAMESPACE_0 }
+            }
             Self::Registers(db) => ClientRequest::ListRegisters { list, db },
             Self::Keys | Self::LastWrites => ClientRequest::List(list),
             Self::Items | Self::PartitionKeys => ClientRequest::ListItems(list),
@@ -193,7 +197,7 @@ impl Driver {
                 last,
                 records_max: u32::try_from(pace.records()).unwrap_or(u32::MAX),
             };
-            let request = |owner| listing.request(list(owner));
+            let request = |owner| listing.request(list(owner), snapshot.ring.features());
             let lists = counts.iter().map(|&count| {
                 self.lists(snapshot, readers(snapshot, from, count, 0), count, &request, pace.deadline())
             });

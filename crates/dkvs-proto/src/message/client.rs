@@ -23,6 +23,10 @@ use super::{Durability, Refusal};
 use crate::page::Page;
 use crate::wire;
 
+/// Stands for the namespace 0 in [`ClientRequest::ListRegisters`] from protocol 19 on. A cluster with the new numbering
+/// refuses a plain 0: each backup by an earlier client begins with that listing, and would omit the databases 0 to 15.
+pub const NAMESPACE_0: u8 = 116;
+
 /// A client's operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientRequest {
@@ -45,7 +49,7 @@ pub enum ClientRequest {
     ListRegisters {
         /// The range.
         list: List,
-        /// The database.
+        /// The namespace, or [`NAMESPACE_0`].
         db: u8,
     },
     /// A request for the server's Redis front end.

@@ -1,15 +1,15 @@
 //! The lines of an export: one JSON object for each key.
 //!
 //! ```text
-//!   {"dkvs_export":6,"ring":"…","servers":["…"],"started":MS}               the first line
+//!   {"dkvs_export":7,"ring":"…","servers":["…"],"started":MS}               the first line
 //!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
 //!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
 //!   {"key":"tags","type":"set","elements":["a","b"],"expires":MS}           a collection that merges
 //!   {"partition":"room","sort":"7","value":"hello",…}                       an item
-//!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register
-//!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
-//!   {"db":16,"key":"n","type":"string","value":"7","version":N}             a key of a bundle
-//!   {"db":1,"key":"s","type":"stream","elements":[{"entry":…},…],…}         a stream
+//!   {"db":101,"key":"n","type":"string","value":"7","version":N}            a register
+//!   {"db":101,"key":"l","type":"list","elements":["a","b"],"version":N}     a register with a collection
+//!   {"db":0,"key":"n","type":"string","value":"7","version":N}              a key of a bundle
+//!   {"db":0,"key":"s","type":"stream","elements":[{"entry":…},…],…}         a stream
 //!   {"dkvs_export_end":true}                                                the last line
 //! ```
 //!
@@ -31,7 +31,7 @@ use dkvs_core::item::ItemName;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::header::Header;
+use super::header::{Header, number_of};
 use super::section::Section;
 use super::text_fields::{Base64, text_or_base64};
 use crate::error::Error;
@@ -269,7 +269,7 @@ pub(crate) fn of_part<'a>(
     let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
     let (key, key_base64) = text_or_base64(key);
     Unwritten(FieldsJson {
-        db: Some(db.into()),
+        db: Some(number_of(db).into()),
         key,
         key_base64,
         kind: Some(got.kind.name().into()),

@@ -1,9 +1,10 @@
 //! Reads and checks a line. Other programs write lines too, so each error says what is wrong.
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, Kind};
-use dkvs::{EXPIRES_MAX, Hlc, WallMs};
+use dkvs::register::Kind;
+use dkvs::{EXPIRES_MAX, Hlc, Numbering, WallMs};
 use dkvs_core::item::ItemName;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::limits::{EXPIRES_MIN, KEY_LEN_MAX, SIBLINGS_LEN_MAX};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -28,11 +29,12 @@ const NO_DB: &str = r#"it is no hash, set or zset that merges, and a register ne
 const ONLY_PLAIN: &str = r#"has a plain value, and no "type", "elements", "version" or "part""#;
 
 impl Line {
-    pub(crate) fn read(line: &[u8]) -> Result<Self, String> {
-        Self::parse(line).map_err(line_limits::shortened)
+    /// `numbering` says what the field `db` means.
+    pub(crate) fn read(line: &[u8], numbering: Numbering) -> Result<Self, String> {
+        Self::parse(line, numbering).map_err(line_limits::shortened)
     }
 
-    fn parse(line: &[u8]) -> Result<Self, String> {
+    fn parse(line: &[u8], numbering: Numbering) -> Result<Self, String> {
         if is_first_or_last(line) {
             if line.len() > START_LEN_MAX {
                 return Err(format!("the first line of an export has at most {START_LEN_MAX} bytes"));
@@ -56,15 +58,16 @@ impl Line {
         line_limits::check(line)?;
         let mut fields: FieldsJson<'_> = serde_json::from_slice(line)
             .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
-        let key = fields.take_name()?;
-        if fields.db.is_none() && ItemName::of(&key).is_some() && fields.has_fields_of_register() {
+        let keyspace = fields.db.take().map(|number| keyspace_of(number, numbering)).transpose()?;
+        let key = fields.take_name(keyspace)?;
+        if keyspace.is_none() && ItemName::of(&key).is_some() && fields.has_fields_of_register() {
             return Err(format!("an item {ONLY_PLAIN}"));
         }
         if fields.siblings.iter().any(FieldsJson::has_fields_of_register) {
             return Err(format!("a sibling {ONLY_PLAIN}"));
         }
-        if let Some(db) = fields.db.take() {
-            return Ok(Self::Key { key, holds: Holds::Register(fields.register(db)?) });
+        if let Some(keyspace) = keyspace {
+            return Ok(Self::Key { key, holds: Holds::Register(fields.register(keyspace.db())?) });
         }
         if fields.is_merging_collection() {
             return Ok(Self::Key { key, holds: Holds::Collection(fields.typed_value()?) });
@@ -91,6 +94,14 @@ impl Line {
     }
 }
 
+/// The registers or the bundle that the field `db` names.
+fn keyspace_of(number: u64, numbering: Numbering) -> Result<Keyspace, String> {
+    let keyspace = u8::try_from(number).ok().and_then(|number| numbering.keyspace(number));
+    keyspace.filter(|keyspace| *keyspace != Keyspace::Quorum).ok_or_else(|| {
+        format!("\"db\" is {number}, and must be from 0 to 31, from 101 to 116, or absent for a quorum key")
+    })
+}
+
 /// Whether a line has a field of an export's first or last line. Other programs may reorder and space the fields.
 fn is_first_or_last(line: &[u8]) -> bool {
     #[derive(Deserialize)]
@@ -113,15 +124,13 @@ fn is_first_or_last(line: &[u8]) -> bool {
 
 impl FieldsJson<'_> {
     /// Removes and validates the key, or the encoded name of the item.
-    fn take_name(&mut self) -> Result<Bytes, String> {
+    fn take_name(&mut self, keyspace: Option<Keyspace>) -> Result<Bytes, String> {
         let key = bytes(self.key.take(), self.key_base64.take(), "key")?;
         let partition_key = bytes(self.partition.take(), self.partition_base64.take(), "partition")?;
         let sort_key = bytes(self.sort.take(), self.sort_base64.take(), "sort")?;
-        let checked = match (key, partition_key, sort_key, self.db) {
+        let checked = match (key, partition_key, sort_key, keyspace) {
             // In a bundle no names are reserved, so only the length is checked.
-            (Some(key), None, None, Some(db)) if db >= BUNDLES.start.into() && key.len() <= KEY_LEN_MAX => {
-                Ok(key)
-            }
+            (Some(key), None, None, Some(Keyspace::Bundle(_))) if key.len() <= KEY_LEN_MAX => Ok(key),
             (Some(key), None, None, Some(_)) if key.is_empty() => Ok(key),
             (Some(key), None, None, _) => dkvs::check_key(&key).map(|()| key),
             (None, Some(partition_key), Some(sort_key), None) => {
@@ -138,9 +147,7 @@ impl FieldsJson<'_> {
             || [&self.key_base64, &self.partition_base64, &self.sort_base64].iter().any(|text| text.is_some())
     }
 
-    fn register(self, db: u64) -> Result<RegisterLine, String> {
-        let known = u8::try_from(db).ok().filter(|db| *db < BUNDLES.end);
-        let db = known.ok_or_else(|| format!("\"db\" is {db}, and must be from 0 to {}", BUNDLES.end - 1))?;
+    fn register(self, db: u8) -> Result<RegisterLine, String> {
         let version = self.version.unwrap_or(0);
         let part = self.part;
         let stream = match (self.known_kind()?, &self.elements) {
@@ -235,7 +242,7 @@ mod tests {
     use crate::format::text_fields::text_or_base64;
 
     fn key(text: &str) -> Result<(Bytes, Vec<Sibling>), String> {
-        match Line::read(text.as_bytes())? {
+        match Line::read(text.as_bytes(), Numbering::Bundles)? {
             Line::Key { key, holds: Holds::Siblings(values) } => Ok((key, values)),
             line @ (Line::Start { .. } | Line::Key { .. } | Line::End) => panic!("{line:?}"),
         }
@@ -286,13 +293,14 @@ mod tests {
             (r#"{"key":"k","value":"v","deleted":true}"#, "\"deleted\" does not go"),
             (r#"{"key":"k","value":"v","expire":1}"#, "unknown field `expire`"),
             (r#"{"key":"k","siblings":[{"key":"k","value":"v"}]}"#, "a sibling has"),
-            (r#"{"dkvs_export":7,"ring":""}"#, "the file has format 7"),
+            (r#"{"dkvs_export":8,"ring":""}"#, "the file has format 8"),
             (r#"{"partition":"p","value":"v"}"#, "an item needs"),
             (r#"{"db":1,"partition":"p","sort":"s","value":"v"}"#, "an item needs"),
             (r#"{"partition":"p","sort":7,"value":"v"}"#, "\"sort\" is a number"),
             (r#"{"partition":"p","sort":"","value":"v"}"#, "the sort key has 0 bytes"),
             (r#"{"key_base64":"/+J1p+MPojUw7i93oMMxFwABcHM=","value":"v"}"#, "mark an item"),
             (r#"{"db":32,"key":"k","value":"v"}"#, "must be from 0 to 31"),
+            (r#"{"db":100,"key":"k","value":"v"}"#, "absent for a quorum key"),
             (r#"{"db":1,"key":"k","value":"v","type":"tree"}"#, "must be string, hash"),
             (r#"{"db":1,"key":"k","value":"v","type":"list"}"#, "a list must have \"elements\""),
             (r#"{"db":1,"key":"k","elements":["a"]}"#, "need the \"type\""),
@@ -305,7 +313,7 @@ mod tests {
             (r#"{"db":1,"key":"k","deleted":true}"#, "a register or a collection has no"),
             (r#"{"key":"k","value":"v","version":7}"#, "needs \"db\" too"),
         ] {
-            let wrong = Line::read(line.as_bytes()).unwrap_err();
+            let wrong = Line::read(line.as_bytes(), Numbering::Bundles).unwrap_err();
             assert!(wrong.contains(part), "{line}: {wrong}");
         }
     }
@@ -327,7 +335,7 @@ mod tests {
             started: Some(7),
             ..Header::default()
         };
-        assert_eq!(Line::read(&start(&header)), Ok(Line::Start(header)));
-        assert_eq!(Line::read(&end()), Ok(Line::End));
+        assert_eq!(Line::read(&start(&header), Numbering::Bundles), Ok(Line::Start(header)));
+        assert_eq!(Line::read(&end(), Numbering::Bundles), Ok(Line::End));
     }
 }

@@ -6,14 +6,13 @@ mod commands;
 
 mod permissions;
 
-mod bundles;
-
 mod verdict;
 
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dkvs::register::Kind;
 use serde::Serialize;
 
 use self::commands::Calls;
@@ -29,6 +28,9 @@ use super::source::Source;
 use super::topology::{Topology, databases};
 use crate::error::Error;
 use crate::terminal::{Progress, grouped, until_ctrl_c};
+
+/// What a bundle's directory adds to a key with an expiry, besides a second copy of its name.
+const KEY_OVERHEAD: usize = 44;
 
 pub struct Check {
     survey: Survey,
@@ -147,8 +149,15 @@ impl Database {
         amount.keys += 1;
         amount.bytes = amount.bytes.saturating_add(found.len as u64);
         match found.fit(Keyspace::Registers) {
-            Ok(_) => self.bundled_len = self.bundled_len.saturating_add(bundles::len_of(found)),
+            Ok(_) => self.bundled_len = self.bundled_len.saturating_add(bundled_len_of(found)),
             Err(reason) => self.left_out.add(&reason, &found.key),
         }
     }
+}
+
+/// The approximate size of a key in a bundle.
+fn bundled_len_of(found: &Measured) -> u64 {
+    // The tree of a sorted set has each member twice.
+    let copies = if found.kind() == Some(Kind::SORTED_SET) { 2 } else { 1 };
+    found.len.saturating_mul(copies).saturating_add(KEY_OVERHEAD + 2 * found.key.len()) as u64
 }

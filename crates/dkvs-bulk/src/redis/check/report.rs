@@ -89,8 +89,8 @@ fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Ve
     }
     let classes = [
         ("work", work),
-        ("work, but not on the quorum keys of database 0", atomic),
-        ("work, but on several keys only in a bundle", one_key),
+        ("work in each database but 100", atomic),
+        ("work, on several keys only in the databases 0 to 31", one_key),
     ];
     let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));
     let refused = by_reason.into_iter().map(|(reason, class)| (format!("do not work ({reason})"), class));
@@ -123,19 +123,13 @@ fn conclusion(verdict: &Verdict) -> Vec<String> {
 }
 
 fn what_to_do_next(verdict: &Verdict) -> Vec<String> {
-    let mode = if verdict.needs_atomic_db0() { " with --redis-db0 atomic" } else { "" };
     let title = match (verdict.fits(), verdict.next.is_empty()) {
-        (true, true) => {
-            return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")];
-        }
-        (true, false) => format!("Next, start the DKVS servers{mode}, and run:"),
+        (true, true) => return vec!["Next, start the DKVS servers. There is nothing to import.".into()],
+        (true, false) => "Next, start the DKVS servers, and run:",
         // An import into a bundle fails if any key does not fit.
-        (false, _) if !verdict.bundles.is_empty() => {
-            format!("Remove the keys that do not fit, start the DKVS servers{mode}, and run:")
-        }
-        (false, _) => format!("To copy the keys that fit anyway, start the DKVS servers{mode}, and run:"),
+        (false, _) => "Remove the keys that do not fit, start the DKVS servers, and run:",
     };
-    titled(&title, verdict.next.iter().map(|command| format!("  {command}")))
+    titled(title, verdict.next.iter().map(|command| format!("  {command}")))
 }
 
 /// The lines under a title, or nothing if there are none.

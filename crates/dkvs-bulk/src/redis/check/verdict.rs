@@ -1,13 +1,15 @@
 //! Decides from a survey whether a Redis fits, and how to import it.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use dkvs::register::{DATABASES, Db0};
+use dkvs::Numbering;
+use dkvs::register::BUNDLE_LEN_MAX;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::{LOW_NUMBERS, REDIS_DATABASES};
 use serde::Serialize;
 
 use super::commands::{Classes, Used};
-use super::{Database, Survey, bundles};
+use super::{Database, Survey};
 use crate::redis::caveats;
 use crate::redis::socket::TlsFiles;
 use crate::redis::url::RedisUrl;
@@ -19,14 +21,12 @@ pub(super) struct Verdict {
     pub(super) obstacles: Vec<String>,
     /// What the check cannot verify, and the user must.
     pub(super) caveats: Vec<String>,
-    /// The `--redis-db0` that an application needs to stay in database 0: `bundle`, or `atomic` if that database is too
-    /// large for a bundle. `None` if nothing seems to use it.
-    pub(super) redis_db0: Option<&'static str>,
-    /// The databases that become bundles, with their numbers in DKVS.
-    pub(super) bundles: BTreeMap<i64, u8>,
     /// The commands that import what fits.
     pub(super) next: Vec<String>,
 }
+
+/// The largest database that should be a bundle. A larger one would have too little space to grow.
+const BUNDLED_LEN_MAX: u64 = BUNDLE_LEN_MAX / 4 * 3;
 
 /// Commands that are useless on a single key, and so need a bundle.
 const ONLY_IN_BUNDLES: [&str; 6] = ["bitop", "blmove", "brpoplpush", "copy", "rename", "renamenx"];
@@ -34,25 +34,20 @@ const ONLY_IN_BUNDLES: [&str; 6] = ["bitop", "blmove", "brpoplpush", "copy", "re
 impl Verdict {
     pub(super) fn of(survey: &Survey, url: &RedisUrl, files: &TlsFiles) -> Self {
         let classes = survey.calls.classes();
-        // A Redis without keys may still have an application, which uses the database of the URL.
-        let unused = BTreeMap::from([(url.database, Database::default())]);
-        let databases = if survey.databases.is_empty() { &unused } else { &survey.databases };
-        let bundles = bundles::choose(databases);
-        let redis_db0 = db0_mode(databases, &bundles);
-        let mut verdict =
-            Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, bundles, next: Vec::new() };
+        let mut verdict = Self { obstacles: Vec::new(), caveats: Vec::new(), next: Vec::new() };
         verdict.add_obstacles(survey, &classes);
         verdict.add_source_obstacles(survey);
-        verdict.add_database_caveats(databases, &classes);
+        verdict.add_size_caveats(survey, &classes);
         verdict.add_caveats(survey);
         for (&number, database) in &survey.databases {
-            let Some(target) = verdict.target(number) else { continue };
+            let Some(target) = database.target(number) else { continue };
             let keys: u64 = database.types.values().map(|amount| amount.keys).sum();
             if keys == database.left_out.keys() {
                 continue;
             }
             let url = quoted(&one_line(&url.example(number)));
-            verdict.next.push(format!("dkvs-client import {url} --db {target}{}", options(files)));
+            let db = if number == i64::from(target) { String::new() } else { format!(" --db {target}") };
+            verdict.next.push(format!("dkvs-client import {url}{db}{}", options(files)));
         }
         verdict
     }
@@ -61,33 +56,20 @@ impl Verdict {
         self.obstacles.is_empty()
     }
 
-    /// Whether the servers must be started with `--redis-db0 atomic`.
-    pub(super) fn needs_atomic_db0(&self) -> bool {
-        self.redis_db0 == Some(Db0::Atomic.name())
-    }
-
-    /// The number by which applications will select a database in DKVS. `None` if DKVS has no database for it.
-    fn target(&self, number: i64) -> Option<i64> {
-        match self.bundles.get(&number) {
-            Some(&bundle) => Some(bundle.into()),
-            None => (number < DATABASES.into()).then_some(number),
-        }
-    }
-
     fn add_obstacles(&mut self, survey: &Survey, classes: &Classes<'_>) {
         let keys: u64 = survey.databases.values().map(|database| database.left_out.keys()).sum();
         if keys > 0 {
             self.obstacles.push(format!("{} cannot be copied", counted(keys, "key")));
         }
-        for number in survey.databases.keys() {
-            if self.target(*number).is_none() {
+        for (&number, database) in &survey.databases {
+            if database.target(number).is_none() {
                 self.obstacles.push(format!(
-                    "database {number} has keys, and DKVS has only 0 to 15, and 16 to 31 for up to 32 GiB each: import \
-                     it with the --db of a free one, and change the application's setting"
+                    "database {number} has keys, and DKVS has only 0 to 31 for up to 24 GiB each, and 101 to 116 for \
+                     more: import it with the --db of a free one, and change the application's setting"
                 ));
             }
         }
-        if self.bundles.is_empty() && !survey.databases.is_empty() {
+        if !survey.databases.is_empty() && !survey.databases.values().any(Database::fits_bundle) {
             for used in classes.one_key.iter().filter(|used| ONLY_IN_BUNDLES.contains(&used.name)) {
                 self.obstacles
                     .push(format!("{} needs a bundle, and no database fits into one", used.spelled()));
@@ -119,33 +101,19 @@ impl Verdict {
         }
     }
 
-    /// Says which database each application must select, and what a database gives up if no bundle can take it.
-    fn add_database_caveats(&mut self, databases: &BTreeMap<i64, Database>, classes: &Classes<'_>) {
-        if self.redis_db0 == Some(Db0::Bundle.name()) {
-            self.caveats.push(
-                "database 0 becomes the bundle 16: end the application's Redis URL with /16. If it cannot choose a \
-                 database, start all servers with --redis-db0 bundle"
-                    .into(),
-            );
-        }
-        for (&number, database) in databases {
-            match self.bundles.get(&number) {
-                Some(&bundle) if number != 0 && number != i64::from(bundle) => self.caveats.push(format!(
-                    "database {number} becomes the bundle {bundle}: end the application's Redis URL with /{bundle}"
-                )),
-                None if self.target(number).is_some() => {
-                    let uses = match &classes.one_key[..] {
-                        [] => String::new(),
-                        commands => format!(". Check the uses of {}", names(commands)),
-                    };
-                    self.caveats.push(format!(
-                        "no bundle has space for database {number}, with about {} MiB, so its keys become registers. \
-                         There a MULTI or a script may touch only one key{uses}",
-                        grouped(database.bundled_len >> 20)
-                    ));
-                }
-                Some(_) | None => {}
-            }
+    /// Says what an application gives up if its database is too large for a bundle.
+    fn add_size_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
+        for (&number, database) in survey.databases.iter().filter(|(_, database)| !database.fits_bundle()) {
+            let Some(target) = database.target(number) else { continue };
+            let uses = match &classes.one_key[..] {
+                [] => String::new(),
+                commands => format!(". Check the uses of {}", names(commands)),
+            };
+            self.caveats.push(format!(
+                "database {number} has about {} MiB, which is too much for a bundle. So its keys become registers, and \
+                 the application must select database {target}. There a MULTI or a script may touch only one key{uses}",
+                grouped(database.bundled_len >> 20)
+            ));
         }
     }
 
@@ -170,11 +138,22 @@ impl Verdict {
     }
 }
 
-/// Chooses the mode of database 0. Quorum keys are never chosen: they refuse `SET` with `NX`, which sessions and locks
-/// need, and which the statistics of Redis do not tell from a plain `SET`.
-fn db0_mode(databases: &BTreeMap<i64, Database>, bundles: &BTreeMap<i64, u8>) -> Option<&'static str> {
-    let mode = if bundles.contains_key(&0) { Db0::Bundle } else { Db0::Atomic };
-    databases.contains_key(&0).then(|| mode.name())
+impl Database {
+    fn fits_bundle(&self) -> bool {
+        self.bundled_len <= BUNDLED_LEN_MAX
+    }
+
+    /// The number by which applications will select the database in DKVS. `None` if the user must choose one.
+    fn target(&self, number: i64) -> Option<u8> {
+        let number = u8::try_from(number).ok()?;
+        if self.fits_bundle() {
+            REDIS_DATABASES.contains(&number).then_some(number)
+        } else if LOW_NUMBERS.contains(&number) {
+            Numbering::Bundles.number(Keyspace::Registers(number))
+        } else {
+            None
+        }
+    }
 }
 
 fn names(commands: &[Used<'_>]) -> String {
@@ -193,4 +172,18 @@ fn options(TlsFiles { cacert, cert, cert_key }: &TlsFiles) -> String {
 fn quoted(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_alphanumeric() || "/.:@_-".contains(c));
     if is_plain { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_keeps_its_number_unless_it_is_too_large_for_a_bundle() {
+        let targets = |bundled_len| {
+            [0, 3, 20, 32].map(|number| Database { bundled_len, ..Database::default() }.target(number))
+        };
+        assert_eq!(targets(BUNDLED_LEN_MAX), [Some(0), Some(3), Some(20), None]);
+        assert_eq!(targets(BUNDLED_LEN_MAX + 1), [Some(116), Some(103), None, None]);
+    }
 }
