@@ -15,6 +15,12 @@ pub(crate) fn note_number(keyspace: Keyspace, in_file: u8, numbering: Numbering)
         && numbering != Numbering::Undecided
         && numbering.keyspace(in_file) != Some(keyspace)
     {
-        note(&format!("Redis clients find the keys of the file's database {in_file} in database {number}"));
+        let keys = match keyspace {
+            Keyspace::Quorum => "the file's quorum keys".into(),
+            Keyspace::Registers(_) | Keyspace::Bundle(_) => {
+                format!("the keys of the file's database {in_file}")
+            }
+        };
+        note(&format!("Redis clients find {keys} in database {number}"));
     }
 }

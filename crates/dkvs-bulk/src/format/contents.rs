@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dkvs::{Bytes, Numbering};
+use dkvs::Bytes;
 use tokio::sync::mpsc;
 
 use super::blocks::{Block, Input, read_blocks, trimmed};
@@ -74,7 +74,7 @@ impl Contents {
             block: Block { lines: Vec::new(), values: None, first: 1, read: 0 },
             offset: 0,
             line_number: 0,
-            joiner: Joiner::new(keep, Header::assumed_in(Numbering::Bundles)),
+            joiner: Joiner::new(keep),
             header: None,
             has_ended: false,
             mistake: None,

@@ -1,7 +1,7 @@
 //! The first line of an export, which says what the file holds and where it comes from.
 //!
 //! From format 7 on, a line names its database as the new numbering does, whichever numbering its cluster has. Earlier
-//! formats have stored numbers.
+//! formats have stored numbers, and so do lines without a header.
 
 use dkvs::{Numbering, Ring, WallMs};
 use dkvs_core::keyspace::Keyspace;
@@ -71,11 +71,6 @@ impl Header {
             redis_db0: (numbering != Numbering::Undecided).then(|| numbering.name().into()),
             ..Self::default()
         }
-    }
-
-    /// The header to assume for lines that lack one. So their numbers mean what they always have in this cluster.
-    pub(crate) fn assumed_in(numbering: Numbering) -> Self {
-        Self { format: if numbering.is_old() { FORMAT_STORED } else { FORMAT }, ..Self::default() }
     }
 
     /// The numbering that the file's cluster had, if the file records it.

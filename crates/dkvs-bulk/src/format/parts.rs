@@ -59,9 +59,8 @@ fn stream_error(key: &[u8], error: InputError) -> InputError {
 }
 
 impl Joiner {
-    /// `header` applies until the file has one of its own.
-    pub(crate) fn new(keep: Keep, header: Header) -> Self {
-        Self { keep, header, unfinished: None }
+    pub(crate) fn new(keep: Keep) -> Self {
+        Self { keep, header: Header::default(), unfinished: None }
     }
 
     /// Parses a line. Returns `None` for a part that is not the last, and for a header in the middle of the file, which
@@ -200,9 +199,9 @@ mod tests {
     use super::*;
 
     fn join(parts: &[(&str, &str, &str)]) -> Result<Vec<Line>, String> {
-        let mut joiner = Joiner::new(Keep::Elements, Header::assumed_in(Numbering::Bundles));
+        let mut joiner = Joiner::new(Keep::Elements);
         let line = |(key, part, member): &(_, _, _)| {
-            format!(r#"{{"db":1,"key":"{key}","type":"set","part":[{part}],"elements":["{member}"]}}"#)
+            format!(r#"{{"db":101,"key":"{key}","type":"set","part":[{part}],"elements":["{member}"]}}"#)
         };
         let read = |part| joiner.read(line(part).as_bytes(), None).map_err(|error| error.to_string());
         let lines: Vec<_> = parts.iter().map(read).collect::<Result<_, _>>()?;
@@ -211,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_header_decides_what_the_numbers_after_it_mean() {
-        let mut joiner = Joiner::new(Keep::Elements, Header::assumed_in(Numbering::Bundles));
+        let mut joiner = Joiner::new(Keep::Elements);
         for (format, stored) in [(6, [0, 1, 16]), (7, [32, 33, 16]), (2, [0, 1, 16])] {
             joiner.read(format!(r#"{{"dkvs_export":{format},"ring":""}}"#).as_bytes(), None).unwrap();
             let sections = [0, 1, 16].map(|number| {
@@ -226,7 +225,7 @@ mod tests {
     #[test]
     fn parts_count_only_as_a_whole() {
         let whole =
-            Line::read(br#"{"db":1,"key":"k","type":"set","elements":["a","b"]}"#, Numbering::Bundles)
+            Line::read(br#"{"db":101,"key":"k","type":"set","elements":["a","b"]}"#, Numbering::Bundles)
                 .unwrap();
         assert_eq!(join(&[("k", "1,2", "b"), ("k", "2,2", "a")]), Ok(vec![whole]));
         let table: [(&[_], _); 6] = [

@@ -14,9 +14,7 @@ use crate::Report;
 use crate::bundle::{BundleLines, IncomingBundle};
 use crate::cluster::{Cluster, Pipeline};
 use crate::error::{Error, InputError, REFUSED_SHOWN, is_refusal};
-use crate::format::{
-    Block, Header, Holds, Input, Joiner, Line, check_names, number_of, read_blocks, trimmed,
-};
+use crate::format::{Block, Holds, Input, Joiner, Line, check_names, number_of, read_blocks, trimmed};
 use crate::large::Keep;
 use crate::numbers::note_number;
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, one_line};
@@ -71,7 +69,8 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     let mut starts = 0_u64;
     let mut ends = 0_u64;
     let mut last_number = 0;
-    let mut joiner = Joiner::new(Keep::Elements, Header::assumed_in(cluster.client.numbering()));
+    let mut joiner = Joiner::new(Keep::Elements);
+    let mut numbers = BTreeMap::new();
     let mut bundles = BundleLines::new(Keep::Elements, cluster.now());
     let bad_line = 'file: loop {
         let has_capacity = pipeline.has_capacity();
@@ -96,32 +95,28 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             last_number = number;
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
-                line => {
-                    match read_line(&mut joiner, &mut bundles, &mut imported.numbers, line, values.take())
-                        .await
-                    {
-                        Ok(Some(Line::Start { .. })) => {
-                            starts += 1;
-                            continue;
-                        }
-                        Ok(Some(Line::End)) => {
-                            ends += 1;
-                            continue;
-                        }
-                        Ok(Some(Line::Key { key, holds })) => (key, holds),
-                        Ok(None) => {
-                            progress.update(read, || format!("{} keys", grouped(imported.keys)));
-                            // Finish the writes in flight. Nothing polls them while parts are joined or a bundle is sorted,
-                            // which may take longer than their timeouts.
-                            while let Some((key, added)) = pipeline.next().await {
-                                imported.add(key, added, &progress)?;
-                            }
-                            continue;
-                        }
-                        Err(InputError::Invalid(reason)) => break 'file Some((number, reason)),
-                        Err(InputError::Spool(error)) => return Err(Error::Spool(error)),
+                line => match read_line(&mut joiner, &mut bundles, &mut numbers, line, values.take()).await {
+                    Ok(Some(Line::Start { .. })) => {
+                        starts += 1;
+                        continue;
                     }
-                }
+                    Ok(Some(Line::End)) => {
+                        ends += 1;
+                        continue;
+                    }
+                    Ok(Some(Line::Key { key, holds })) => (key, holds),
+                    Ok(None) => {
+                        progress.update(read, || format!("{} keys", grouped(imported.keys)));
+                        // Finish the writes in flight. Nothing polls them while parts are joined or a bundle is sorted,
+                        // which may take longer than their timeouts.
+                        while let Some((key, added)) = pipeline.next().await {
+                            imported.add(key, added, &progress)?;
+                        }
+                        continue;
+                    }
+                    Err(InputError::Invalid(reason)) => break 'file Some((number, reason)),
+                    Err(InputError::Spool(error)) => return Err(Error::Spool(error)),
+                },
             };
             while !pipeline.has_capacity()
                 && let Some((key, added)) = pipeline.next().await
@@ -162,13 +157,11 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
              failed. Nothing was imported"
         )));
     }
-    imported.ok = imported.refused == 0;
-    imported.seconds = begun.elapsed().as_secs_f64();
-    Ok(imported)
+    Ok(Imported { ok: imported.refused == 0, seconds: begun.elapsed().as_secs_f64(), numbers, ..imported })
 }
 
-/// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle. Adds the
-/// line's keyspace to `numbers`.
+/// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle. Adds the line's
+/// keyspace to `numbers`.
 async fn read_line(
     joiner: &mut Joiner,
     bundles: &mut BundleLines,

@@ -227,7 +227,8 @@ impl RunReader {
     ) -> Result<(Vec<(Bytes, RunValue)>, Option<ListCursor>), Error> {
         let records = run.as_ref().map_or(self.records(), |run| run.records);
         self.pace.begin();
-        let ask = |owner| self.listing.request(request.list(owner, records));
+        let features = request.snapshot.ring.features();
+        let ask = |owner| self.listing.request(request.list(owner, records), features);
         let lists = request.counts.iter().map(|&count| {
             let owners = readers(request.snapshot, request.from.0, count, self.rotation);
             self.driver.lists(request.snapshot, owners, count, &ask, self.pace.deadline())
