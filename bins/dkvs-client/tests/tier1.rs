@@ -6,6 +6,7 @@
 
 mod backup {
     pub(crate) mod helpers;
+    mod numbering_tier1;
     pub(crate) mod restore_helpers;
     mod restore_tier1;
     mod tier1;

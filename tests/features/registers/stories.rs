@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{ErrorKind, RegisterError};
+use dkvs::{ErrorKind, Partition, RegisterError, ServerIndex};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List, NAMESPACE_0};
 use dkvs_proto::message::register::{Phase, Voted};
 use dkvs_replica::registers::storage_key_of;
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
@@ -310,5 +311,32 @@ fn no_tombstone_is_forgotten_before_former_owners_have_erased_their_copies() {
         stage.restart('D').await;
         sleep(LONG).await;
         assert_eq!(stage.acceptors("ABCD", &key), "");
+    });
+}
+
+// ------------------------------------------------------------------------------------------------ listings
+
+#[test]
+fn the_new_numbering_refuses_the_listing_with_which_an_old_client_begins_a_backup() {
+    play(layout(3, "ABC"), async |_, client| {
+        client.register(0, "k").set("v").await.unwrap();
+        let snapshot = client.driver().snapshot();
+        let owner = ServerIndex::new(0);
+        let ask = async |db| {
+            let list = List {
+                ring: snapshot.ring.id(),
+                owner,
+                from: Partition::new(0),
+                after: Bytes::new(),
+                last: Partition::new(u16::MAX),
+                records_max: 100,
+            };
+            let request = ClientRequest::ListRegisters { list, db };
+            client.driver().ask_owner(&snapshot, owner, request, Instant::now() + LONG, false).await.unwrap()
+        };
+        let refused = format!("{:?}", ask(0).await);
+        assert!(refused.contains("upgrade dkvs-client"), "{refused}");
+        assert!(matches!(ask(NAMESPACE_0).await, Ok(ClientAnswer::List(_))));
+        assert_eq!(client.register_keys(0, Partition::of_key(b"k"), 100).await.unwrap().keys, ["k"]);
     });
 }

@@ -69,7 +69,7 @@ fn an_import_from_redis_goes_by_the_time_of_the_cluster() {
         let now = local_time() + error_ms;
         let cluster = cluster_at(now);
         redis.ask(&format!("SET session ada PX {TTL_MS}"));
-        for destination in ["", "--db 1", "--db 16"] {
+        for destination in ["--db 100", "--db 101", "--db 16"] {
             cluster.run_all(&[&format!("import {} {destination}", redis.url(0))]);
         }
         assert_sessions_live(&cluster, now);
@@ -84,6 +84,6 @@ fn an_import_from_redis_guesses_no_expiry_without_the_time_of_the_cluster() {
     let cluster = Cluster::start_with(3, 1, Vec::new());
     redis.ask("SET session ada EX 600");
     let mut client = client(cluster.directory.path());
-    client.args(["--timeout", "200ms", "import", "-r", "1", "-w", "1", &redis.url(0)]);
+    client.args(["--timeout", "200ms", "import", "--db", "100", "-r", "1", "-w", "1", &redis.url(0)]);
     ran(&mut client).says(4, "need the cluster's clock");
 }

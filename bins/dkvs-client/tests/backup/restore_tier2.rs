@@ -3,7 +3,6 @@
 use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dkvs::register::Db0;
 use serde_json::json;
 
 use crate::backup::restore_helpers::{backed_up, changes, state};
@@ -65,7 +64,7 @@ fn a_prefix_or_a_database_leaves_other_keys_alone() {
     write("old");
     cluster.run_all(&["backup all.gz", "put a:2 new", "put b:2 new"]);
     write("new");
-    assert_eq!(changes(&cluster.run("restore --json --yes --db 1 --prefix b all.gz")), [0, 1, 0]);
+    assert_eq!(changes(&cluster.run("restore --json --yes --db 101 --prefix b all.gz")), [0, 1, 0]);
     assert_eq!(read(), ["new", "new", "new", "old", "new"]);
     assert_eq!(changes(&cluster.run("restore --json --yes --prefix a: all.gz")), [0, 3, 1]);
     assert_eq!(read(), ["old", "new", "old", "old", "old"]);
@@ -88,7 +87,7 @@ fn a_value_above_the_default_limit_comes_back() {
 fn a_register_that_expires_after_the_year_10889_does_not_spoil_a_backup() {
     let cluster = Cluster::start_with(1, 1, Vec::new());
     cluster.run_all(&["register set far v"]);
-    cluster.redis(&["SELECT 1", "PEXPIREAT far 9223372036854775807"]);
+    cluster.redis(&["SELECT 101", "PEXPIREAT far 9223372036854775807"]);
     cluster.run_all(&["backup all.gz"]);
     assert_eq!(changes(&cluster.run("restore --json all.gz")), [0, 0, 0]);
 }
@@ -98,7 +97,7 @@ fn the_plan_shows_a_few_names_as_text() {
     let cluster = Cluster::start_with(1, 1, Vec::new());
     cluster.run_all(&["backup empty.gz", "put \x1b[2J\" v", &format!("register set {} v", "k".repeat(99))]);
     let plan = cluster.run("restore --dry-run empty.gz");
-    let names = format!("delete 2 keys \"\\x1b[2J\\\"\", \"{}\"... in database 1", "k".repeat(40));
+    let names = format!("delete 2 keys \"\\x1b[2J\\\"\", \"{}\"... in database 101", "k".repeat(40));
     assert!(plan.text().split_whitespace().collect::<Vec<_>>().join(" ").contains(&names), "{plan:?}");
 
     cluster.run_all(&[&format!("put {} v", "\x1b".repeat(99))]);
@@ -134,14 +133,6 @@ fn a_file_that_is_out_of_order_changes_nothing() {
         .run_with_stdin("restore --yes -", &export_of(&lines))
         .says(4, "line 3: the keys are not in the order");
     cluster.run("keys").is(0, "key000000\n", "");
-}
-
-#[test]
-fn a_restore_tells_another_mode_of_redis_database_0() {
-    let from = Cluster::start_configured(1, 1, Vec::new(), |config| config.redis_db0 = Some(Db0::Atomic));
-    until(&from, "cluster status", |ran| ran.text().ends_with("Redis database 0: atomic\n"));
-    let to = Cluster::start_with(1, 1, Vec::new());
-    to.run_with_stdin("restore -", &from.run("backup -").stdout).says(0, "with --redis-db0 atomic");
 }
 
 #[test]

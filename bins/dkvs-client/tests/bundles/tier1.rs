@@ -1,4 +1,4 @@
-//! The databases 16 to 31: their backup and restore, and what fills them.
+//! Bundles: their backup and restore, and what fills them.
 
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ fn each_type_and_size_comes_back_and_commands_work_on_it() {
     let old = lone_server();
     old.file("lines", file(&lines).as_bytes());
     old.run_all(&["import lines", "backup saved"]);
-    assert_eq!(old.run("verify --json saved").json()["databases"], json!({"1": 1, "16": 3_014, "31": 1}));
+    assert_eq!(old.run("verify --json saved").json()["databases"], json!({"101": 1, "16": 3_014, "31": 1}));
 
     let new = Cluster::start();
     new.file("saved", &old.read("saved"));
@@ -79,5 +79,5 @@ fn largest_leads_to_the_keys_and_prefixes_that_fill_a_bundle() {
 ";
     cluster.run("largest --db 16 --limit 3").is(0, report, "");
     assert_eq!(cluster.run("largest --db 17 --json").json()["key_count"], 0);
-    cluster.run("largest --db 1").says(2, "database 1 is no bundle");
+    cluster.run("largest --db 101").says(2, "database 101 is no bundle");
 }

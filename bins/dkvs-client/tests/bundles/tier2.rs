@@ -1,10 +1,11 @@
-//! Backups, restores and imports of the databases 16 to 31.
+//! Backups, restores and imports of bundles.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use dkvs::Numbering;
 use dkvs::register::Db0;
 use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
@@ -16,15 +17,19 @@ use crate::redis_import::tier2::{DEADLINE, Redis};
 #[test]
 fn a_restore_replaces_whole_bundles_and_only_with_consent() {
     let cluster = lone_server();
-    cluster.redis(&["SET k1 quorum", "SELECT 16", "MSET k1 old k2 old k3 old"]);
+    cluster.redis(&["SELECT 100", "SET k1 quorum", "SELECT 16", "MSET k1 old k2 old k3 old"]);
     cluster.run_all(&["backup saved"]);
     cluster.redis(&["SELECT 16", "MSET k1 new k4 new", "DEL k2", "SELECT 17", "SET since 1"]);
     cluster.run("restore saved").says(4, "this would add 1, replace 1 and delete 2 keys");
     cluster.run("import saved").says(4, "database 16 was not imported: it has other keys");
-    cluster.run("restore --yes --prefix k saved").says(0, "--prefix leaves out the databases 16 to 31");
+    cluster
+        .run("restore --yes --prefix k saved")
+        .says(0, "--prefix leaves out the databases that are bundles");
     cluster.run("restore --prefix k --db 16 saved").is_usage_error("only as a whole");
     cluster.file("older", file(&[]).as_bytes());
-    cluster.run("restore --yes older").says(0, "the databases 16 to 31 stay as they are");
+    cluster
+        .run("restore --yes older")
+        .says(0, "which has no bundles, so those of the cluster stay as they are");
     cluster.check_redis(&[("SELECT 16", "OK"), ("MGET k1 k2 k3 k4", "[new, nil, old, new]")]);
 
     cluster.run_all(&["restore --yes --db 16 saved"]);
@@ -42,7 +47,7 @@ fn placeholders_and_expired_keys_are_left_out() {
     cluster.advance_clocks(40_000);
     let export = cluster.run("export -");
     let lines: Vec<_> = export.text().lines().collect();
-    assert!(lines.len() == 3 && lines[0].starts_with(r#"{"dkvs_export":6,"#), "{lines:?}");
+    assert!(lines.len() == 3 && lines[0].starts_with(r#"{"dkvs_export":7,"#), "{lines:?}");
     assert!(lines[1].starts_with(r#"{"db":16,"key":"lasting","type":"string","value":"1""#), "{lines:?}");
 }
 
@@ -84,7 +89,7 @@ fn a_faulty_file_stores_no_part_of_a_bundle() {
         let refused = cluster.run("import faulty");
         refused.says(4, reason);
         if reason == "cut off" {
-            refused.says(4, "no line of the databases 16 to 31 was imported");
+            refused.says(4, "no key of a bundle was imported");
         }
     }
     cluster.check_redis(&[("SELECT 16", "OK"), ("DBSIZE", "0")]);
@@ -99,11 +104,12 @@ fn an_import_from_redis_changes_a_bundle_in_use_only_with_consent() {
     let send = |commands| runtime.block_on(async { front_end.select(1).await.last(commands).await });
     send("RPUSH waiting 1; HSET job:1 data x; SET lock me EXAT 4102444800");
 
-    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.redis_db0 = Some(Db0::Bundle));
+    let cluster =
+        Cluster::start_configured(1, 1, Vec::new(), |config| config.numbering = Numbering::Old(Db0::Bundle));
     cluster.redis(&["SELECT 16", "WATCH absent"]);
     let import = format!("import --db 0 redis://{}/1", front_end.address());
     assert_eq!(cluster.run(&format!("{import} --json")).json()["written"], 3);
-    assert_eq!(cluster.run("explain --json --db 0 waiting").json()["db"], 16);
+    cluster.check_redis(&[("LLEN waiting", "1")]);
 
     cluster.check_redis(&[("SELECT 16", "OK"), ("DEL waiting", "1")]);
     cluster.run(&import).says(4, "That would add 1 key, such as \"waiting\". Add --yes");
@@ -134,7 +140,7 @@ fn a_bundle_stays_if_redis_is_empty() {
     let forced = format!("{import} --yes");
     cluster.run_all(&[&import]);
     cluster.file("lines", file(&[string(16, "long", "old")]).as_bytes());
-    cluster.run("import lines").says(0, "with SELECT 16");
+    cluster.run_all(&["import lines"]);
     cluster.run(&forced).says(4, "the database in Redis is empty, and database 16 here has 1 key");
 
     cluster.check_redis(&[("SELECT 16", "OK"), ("GET long", "old")]);
@@ -220,5 +226,5 @@ fn an_import_that_was_killed_goes_on_without_reading_its_first_keys_again() {
     interrupt();
     redis.ask("FLUSHDB");
     cluster.run(&format!("{import} --yes")).says(4, "the database in Redis is empty");
-    cluster.run(&import.replace("--db 16", "--db 1")).is_usage_error("--resume is for a bundle");
+    cluster.run(&import.replace("--db 16", "--db 101")).is_usage_error("--resume is for a bundle");
 }

@@ -70,7 +70,7 @@ fn a_name_in_two_parts_is_found_and_nothing_is_stored() {
     for command in ["verify twice", "import twice"] {
         cluster.run(command).says(4, "line 4: two parts of big have the same field or member");
     }
-    cluster.run("keys --db 1 --count").is(0, "0\n", "");
+    cluster.run("keys --db 101 --count").is(0, "0\n", "");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn an_import_names_a_useless_temporary_directory_and_verify_of_a_list_needs_none
     let run = |op| ran(client(directory).args([op, "saved"]).env("TMPDIR", directory.join("absent")));
     assert_eq!(run("verify").code, 0);
     run("import").says(4, "absent: set TMPDIR");
-    cluster.run("keys --db 1 --count").is(0, "0\n", "");
+    cluster.run("keys --db 101 --count").is(0, "0\n", "");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_hash_from_redis_keeps_its_order_and_is_written_once() {
     runtime.block_on(async { source.client().await.register(1, "big").set_collection(&hash).await }).unwrap();
 
     let cluster = Cluster::start_with(1, 1, Vec::new());
-    let import = format!("import --json --db 1 redis://{}/1", front_end.address());
+    let import = format!("import --json --db 101 redis://{}/101", front_end.address());
     assert_eq!(cluster.run(&import).json()["written"], 1);
     assert!(exported(&cluster) == elements("hash"));
     assert_eq!(cluster.run(&import).json()["known"], 1);

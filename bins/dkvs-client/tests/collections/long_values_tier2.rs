@@ -33,7 +33,7 @@ fn long_values_come_back_from_a_backup() {
     cluster.file("saved", &file(&[keys(1, 1), keys(16, 1)].concat()));
     cluster.run_all(&["import saved", "backup backup", "verify backup"]);
     assert_eq!(cluster.run("register get --raw text").stdout.len(), SHORT_STRING_LEN_MAX + 1);
-    cluster.check_redis(&[("SELECT 1; DEL text hash log", "3"), ("SELECT 16; DEL text hash log", "3")]);
+    cluster.check_redis(&[("SELECT 101; DEL text hash log", "3"), ("SELECT 16; DEL text hash log", "3")]);
     cluster.run_all(&["restore --yes backup"]);
     assert_eq!(cluster.run("restore --dry-run --json backup").json()["unchanged"], 6);
     let export = cluster.run("export -");

@@ -4,13 +4,13 @@ use crate::collections::streams_helpers::{SAVED, elements_in, lone_server, saved
 
 #[test]
 fn a_stream_comes_back_with_its_groups_and_commands_go_on_with_it() {
-    for db in [1, 16] {
+    for (stored, db) in [(1, 101), (16, 16)] {
         let cluster = lone_server();
-        cluster.file("saved", &saved_in(db));
+        cluster.file("saved", &saved_in(stored));
         cluster.run_all(&["restore saved"]);
         let export = cluster.run("export -");
         assert_eq!(elements_in(export.text()), elements_in(SAVED));
-        assert!(export.text().starts_with("{\"dkvs_export\":6,"), "{export:?}");
+        assert!(export.text().starts_with("{\"dkvs_export\":7,"), "{export:?}");
 
         let select = format!("SELECT {db}");
         cluster.redis(&[&select, "XGROUP CREATE empty g $ MKSTREAM"]);

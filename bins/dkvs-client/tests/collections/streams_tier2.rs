@@ -10,7 +10,7 @@ use crate::collections::streams_helpers::{SAVED, elements_in, lone_server};
 
 fn file(db: u8, elements: &[Value]) -> Vec<u8> {
     let line = json!({"db": db, "key": "log", "type": "stream", "elements": elements});
-    format!("{{\"dkvs_export\":6,\"ring\":\"0\"}}\n{line}\n{{\"dkvs_export_end\":true}}\n").into()
+    format!("{{\"dkvs_export\":7,\"ring\":\"0\"}}\n{line}\n{{\"dkvs_export_end\":true}}\n").into()
 }
 
 /// A group whose only consumer has one pending entry.
@@ -36,7 +36,7 @@ fn streams_are_compared_by_their_content_at_any_size() {
     // Among so many names some want the same section, which the first one gets.
     let groups: Vec<_> = (0..2_000).map(group).collect();
     let reversed: Vec<_> = groups.iter().rev().cloned().collect();
-    for (db, value_len) in [(1, 1), (1, VALUE_LEN_MAX - 10), (16, VALUE_LEN_MAX - 10)] {
+    for (db, value_len) in [(101, 1), (101, VALUE_LEN_MAX - 10), (16, VALUE_LEN_MAX - 10)] {
         let cluster = lone_server();
         cluster.file("saved", &file(db, &[groups.concat(), entry(value_len)].concat()));
         cluster.run_all(&["import saved", "backup backup"]);
@@ -58,7 +58,7 @@ fn streams_are_compared_by_their_content_at_any_size() {
 fn a_stream_that_no_command_could_make_is_refused() {
     let cluster = lone_server();
     let elements = elements_in(SAVED);
-    let only = |places: &[usize]| file(1, &Vec::from_iter(places.iter().map(|at| elements[*at].clone())));
+    let only = |places: &[usize]| file(101, &Vec::from_iter(places.iter().map(|at| elements[*at].clone())));
     let with = |old: &str, new: &str| SAVED.replace(old, new).into_bytes();
     for (content, reason) in [
         (only(&[3]), "exactly once"),
@@ -75,20 +75,20 @@ fn a_stream_that_no_command_could_make_is_refused() {
         (with(r#"["b",""]"#, ""), "has no field"),
         (with(r#""b""#, "7"), "bytes must be a string"),
         (with("active", "idle"), "unknown field `idle`"),
-        (file(1, &entry(ELEMENT_LEN_MAX - 9)), "more than 8388608 bytes"),
+        (file(101, &entry(ELEMENT_LEN_MAX - 9)), "more than 8388608 bytes"),
     ] {
         cluster.file("bad", &content);
         cluster.run("verify bad").says(4, reason);
         cluster.run("import bad").says(4, reason);
     }
-    cluster.run("keys --db 1 --count").is(0, "0\n", "");
+    cluster.run("keys --db 101 --count").is(0, "0\n", "");
 }
 
 #[test]
 fn a_get_points_to_redis_clients() {
     let cluster = lone_server();
     for value_len in [1, VALUE_LEN_MAX - 10] {
-        cluster.file("saved", &file(1, &entry(value_len)));
+        cluster.file("saved", &file(101, &entry(value_len)));
         cluster.run_all(&["restore --yes saved"]);
         cluster.run("register get log").says(4, "is a stream: read it with a Redis client");
     }
@@ -109,7 +109,7 @@ fn a_stream_from_another_cluster_is_written_once() {
     });
     let import = |db| format!("import --json --db {db} redis://{}/1", front_end.address());
     let cluster = lone_server();
-    for db in [1, 16] {
+    for db in [101, 16] {
         assert_eq!(cluster.run(&import(db)).json()["written"], 1);
         assert_eq!(cluster.run(&import(db)).json()["known"], 1);
         cluster.redis(&[&format!("SELECT {db}"), "XLEN log", "XACK log g 1-0"]);

@@ -10,8 +10,8 @@ fn a_collection_is_shown_as_a_line_for_each_element() {
     assert_eq!(cluster.run_with_stdin("import -", file.as_bytes()).code, 0);
     cluster.run("register get cart").is(0, "OK hash with 2 elements\ngrün\ta\\x09b\nbell\t\\x07\\xff\n", "");
     cluster.run("register get --raw scores").is(0, "bob\t-inf\nada\t2\n", "");
-    cluster.run("keys --db 1 --count").is(0, "2\n", "");
-    assert!(cluster.run("explain --db 1 scores").text().contains("zset, "));
+    cluster.run("keys --db 101 --count").is(0, "2\n", "");
+    assert!(cluster.run("explain --db 101 scores").text().contains("zset, "));
     let add = cluster.run("register add cart");
     assert!(add.code == 4 && add.stderr.ends_with("nothing was changed\n"), "{add:?}");
 
@@ -31,12 +31,12 @@ fn a_large_collection_is_listed_saved_in_parts_and_restored() {
     let cut = cluster.run_with_stdin("import -", line(1).to_string().as_bytes());
     assert!(cut.code == 4 && cut.stderr.contains("line 2: the next part of big is missing"), "{cut:?}");
     assert_eq!(cluster.run_with_stdin("import -", format!("{}\n{}", line(1), line(2)).as_bytes()).code, 0);
-    cluster.run("largest").is(0, "    BYTES  FULL  DB  TYPE  KEY\n1,400,004    0%   1  hash  big\n", "");
+    cluster.run("largest").is(0, "    BYTES  FULL   DB  TYPE  KEY\n1,400,004    0%  101  hash  big\n", "");
     let before = cluster.run("register get big").text().to_owned();
     assert!(before.starts_with("OK hash with 1400 elements\n1-699\t"));
 
     let export = cluster.run("export -").text().to_owned();
-    assert!(export.starts_with("{\"dkvs_export\":6,") && export.contains("\"part\":[3,3]"));
+    assert!(export.starts_with("{\"dkvs_export\":7,") && export.contains("\"part\":[3,3]"));
     for command in ["backup saved.gz", "verify saved.gz", "register delete big", "restore saved.gz"] {
         let ran = cluster.run(command);
         assert_eq!(ran.code, 0, "{ran:?}");

@@ -28,7 +28,7 @@ pub(crate) fn export(cluster: &Cluster) -> Vec<String> {
     let ran = cluster.run("export -");
     assert_eq!(ran.code, 0, "{ran:?}");
     let lines: Vec<String> = ran.text().lines().map(str::to_owned).collect();
-    assert!(lines[0].starts_with("{\"dkvs_export\":6,"), "{}", lines[0]);
+    assert!(lines[0].starts_with("{\"dkvs_export\":7,"), "{}", lines[0]);
     assert_eq!(lines[lines.len() - 1], "{\"dkvs_export_end\":true}");
     lines[1..].to_vec()
 }

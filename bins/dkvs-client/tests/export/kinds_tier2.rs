@@ -14,7 +14,7 @@ const CLIENT: &str = env!("CARGO_BIN_EXE_dkvs-client");
 /// On one server, so that the copies of a key never differ.
 fn with_each_kind() -> Cluster {
     let cluster = Cluster::start_with(1, 1, Vec::new());
-    cluster.redis(&["SELECT 1", "XGROUP CREATE log g $ MKSTREAM", "SELECT 16", "HSET job:1 state new"]);
+    cluster.redis(&["SELECT 101", "XGROUP CREATE log g $ MKSTREAM", "SELECT 16", "HSET job:1 state new"]);
     cluster.run_all(&[
         "put color green",
         "counter add visits 7",
@@ -58,7 +58,7 @@ fn a_long_listing_counts_elements_and_has_each_key_once() {
     let cluster = with_each_kind();
     assert!(matches!(words(&cluster.run("keys -l --partitions r"))[..], ["items", _, "2", "-", "room:7"]));
     assert!(words(&cluster.run("keys -l --partitions s"))[2].ends_with('+'));
-    let seen = cluster.run("keys --long --json --db 1 se").json();
+    let seen = cluster.run("keys --long --json --db 101 se").json();
     assert_eq!([&seen["key"], &seen["kind"], &seen["count"]], [&json!("seen"), &json!("set"), &json!(300)]);
     assert_eq!(cluster.run("keys --long --db 17").text().lines().count(), 300);
 }
@@ -73,8 +73,8 @@ fn explain_tells_what_a_name_is_and_how_to_read_it() {
         ("room:7", "partition key, with 2 items", "dkvs-client item range room:7"),
         ("sensor", "partition key, with at least 100 items", "dkvs-client item range --limit 100 sensor"),
         ("mode", "register in database 3", "dkvs-client register get --db 3 mode"),
-        ("seen", "set in database 1, with 300 members", "redis-cli -n 1 SSCAN seen 0 COUNT 100"),
-        ("log", "stream in database 1, with 0 entries", "redis-cli -n 1 XRANGE log - + COUNT 100"),
+        ("seen", "set in database 1, with 300 members", "redis-cli -n 101 SSCAN seen 0 COUNT 100"),
+        ("log", "stream in database 1, with 0 entries", "redis-cli -n 101 XRANGE log - + COUNT 100"),
         ("job:1", "hash in the bundle of database 16, with 1 field", "redis-cli -n 16 HGETALL job:1"),
     ] {
         let hint = format!("\"{key}\" is a {identity}. Read it with:\n  {command}\n");
@@ -100,7 +100,7 @@ fn a_script_learns_of_items_and_of_another_type_but_pays_for_no_search() {
     cluster.run("get mode").is(1, "FAIL\n", "not found\n");
     cluster.run("counter get mode").is(0, "OK 0\n", "");
     cluster.run("hash get cart").says(2, "  dkvs-client members get cart\n");
-    cluster.run("register get log").says(4, "  redis-cli -n 1 XRANGE log - + COUNT 100\n");
+    cluster.run("register get log").says(4, "  redis-cli -n 101 XRANGE log - + COUNT 100\n");
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn a_listing_takes_a_pattern_and_still_a_prefix() {
         "register set user:3:cart d",
     ]);
     cluster.run("keys user:*:cart").is(0, "user:1:cart\n", "");
-    cluster.run("keys --db 1 *:cart").is(0, "user:3:cart\n", "");
+    cluster.run("keys --db 101 *:cart").is(0, "user:3:cart\n", "");
     cluster.run("keys --count user:*").is(0, "2\n", "");
     cluster.run("keys list[0]").is(0, "list[0]:x\n", "");
     assert_eq!(cluster.run("keys --long --json user:?:n*").json()["key"], "user:2:name");

@@ -78,7 +78,7 @@ fn a_restore_rolls_items_back_unless_its_file_could_not_have_them() {
 fn an_export_has_the_lines_that_were_imported() {
     let cluster = with_room();
     let export = cluster.run("export -");
-    assert!(export.text().starts_with("{\"dkvs_export\":6,"), "{export:?}");
+    assert!(export.text().starts_with("{\"dkvs_export\":7,"), "{export:?}");
     assert_eq!(
         export.text().lines().skip(1).collect::<Vec<_>>(),
         FORMAT_3.lines().skip(1).collect::<Vec<_>>()

@@ -26,19 +26,12 @@ fn a_redis_that_fits_is_told_the_next_command() {
         assert!(ran.code == 0 && ran.text().contains(part) && !ran.text().contains("secret"), "{ran:?}");
     };
     says("There is nothing to import.\n");
-    let empty = check(&redis, ":secret", "/1");
-    assert!(empty.text().contains("end the application's Redis URL with /17"), "{empty:?}");
     redis.ask("SET color green");
-    // Sessions look like this, and need a SET with NX, which quorum keys refuse.
-    says("database 0 becomes the bundle 16: end the application's Redis URL with /16");
-    says(&format!("start the DKVS servers, and run:\n  {import}/0 --db 16\n"));
+    says(&format!("start the DKVS servers, and run:\n  {import}/0\n"));
     redis.ask("INCR visits");
     redis.ask("-n 3 SADD tags a");
     redis.eval("redis.call('GET','color')");
-    says(&format!(
-        "database 3 becomes the bundle 19: end the application's Redis URL with /19\n\nNext, start the DKVS \
-         servers, and run:\n  {import}/0 --db 16\n  {import}/3 --db 19\n"
-    ));
+    says(&format!("Next, start the DKVS servers, and run:\n  {import}/0\n  {import}/3\n"));
 
     // The earlier runs have left no command in the report.
     let json = check(&redis, ":secret", " --json").json();
@@ -70,7 +63,7 @@ fn each_obstacle_is_named_and_fails_the_check() {
     ] {
         assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
     }
-    assert!(all.text().contains("/3 --db 19\n") && !all.text().contains("/2 --db"), "{all:?}");
+    assert!(all.text().contains("/3\n") && !all.text().contains("/2\n"), "{all:?}");
     let json = check(&redis, ":secret", "/3 --json").json();
     assert_eq!((&json["ok"], &json["kind"]), (&json!(false), &json!("does_not_fit")), "{json}");
     assert_eq!(names(&json["commands"]["refused"]), ["geoadd"]);
@@ -88,13 +81,8 @@ fn a_long_string_fits_a_bundle() {
     let Some(redis) = Redis::start(&[]) else { return };
     redis.eval("redis.call('SET','long',string.rep('x',2e6))");
     redis.ask("CONFIG RESETSTAT");
-    let ran = check(&redis, ":secret", " --json");
-    let json = ran.json();
-    assert_eq!(
-        (ran.code, &json["redis_db0"], &json["bundles"]),
-        (0, &json!("bundle"), &json!({"0": 16})),
-        "{ran:?}"
-    );
+    let ran = check(&redis, ":secret", "");
+    assert!(ran.code == 0 && ran.text().ends_with("/0\n"), "{ran:?}");
 }
 
 #[test]

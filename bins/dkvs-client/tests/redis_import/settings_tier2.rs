@@ -74,7 +74,7 @@ fn import_around(redis: &Redis, url: &str, meanwhile: impl FnOnce()) -> Ran {
     cluster.run_all(&["register set --db 2 ready yes"]);
     cluster.stop(1);
     cluster.stop(2);
-    let import = spawn(&cluster, &format!("import --db 1 {url}"));
+    let import = spawn(&cluster, &format!("import --db 101 {url}"));
     wait_until(|| redis.figure("cmdstat_exec") > 0);
     meanwhile();
     cluster.restart(1);
@@ -98,7 +98,7 @@ fn a_nearly_full_redis_loses_no_key_and_long_ones_arrive_as_they_are() {
     let Some(redis) = Redis::with_long_keys(&[]) else { return };
     redis.eval("for i=1,300 do redis.call('SET','session:'..i,string.rep('x',1e4)) end");
     let cluster = one_server();
-    let import = format!("import --db 1 {}", redis.url(0));
+    let import = format!("import --db 101 {}", redis.url(0));
     redis.leave_free(1_500_000, "allkeys-lru");
     assert_checked(&redis.url(0), 0, "This Redis fits");
     assert_copies(&cluster.run(&import), "306");
@@ -119,7 +119,7 @@ fn an_element_that_exceeds_the_free_memory_is_named_and_not_read() {
     redis.leave_free(1_000_000, "allkeys-lru");
     let reason = "for whose elements Redis has too little memory";
     assert_checked(&redis.url(0), 4, reason);
-    one_server().run(&format!("import --db 1 {}", redis.url(0))).says(4, reason);
+    one_server().run(&format!("import --db 101 {}", redis.url(0))).says(4, reason);
     assert_eq!(redis.figure("evicted_keys"), 0);
 }
 
@@ -139,7 +139,7 @@ fn a_redis_that_would_evict_for_any_reader_is_not_read() {
     let Some(redis) = Redis::with_long_keys(&["--latency-tracking", "no"]) else { return };
     redis.leave_free(300_000, "allkeys-lru");
     let cluster = one_server();
-    for options in ["--check", "--db 1"] {
+    for options in ["--check", "--db 101"] {
         cluster.run(&format!("import {options} {}", redis.url(0))).says(4, "Raise its maxmemory");
     }
     assert_eq!(redis.figure("evicted_keys"), 0);
@@ -150,7 +150,7 @@ fn long_elements_behind_short_ones_do_not_exceed_the_free_memory() {
     let Some(redis) = Redis::start(&[]) else { return };
     redis.eval("for i=1,3100 do redis.call('RPUSH','skewed',string.rep('x',i>3000 and 5e4 or 1)) end");
     redis.leave_free(2_000_000, "allkeys-lru");
-    assert_copies(&one_server().run(&format!("import --db 1 {}", redis.url(0))), "1");
+    assert_copies(&one_server().run(&format!("import --db 101 {}", redis.url(0))), "1");
     // Redis evicts only if a command comes while the reply waits, but it always notes the peak.
     assert!(redis.figure("used_memory_peak") < redis.figure("maxmemory"));
 }
@@ -165,7 +165,7 @@ fn keys_whose_replies_redis_does_not_foretell_do_not_exceed_the_free_memory() {
         redis.eval(fill);
         redis.ask(&format!("ACL SETUSER default {permission}"));
         redis.leave_free(3_000_000, "allkeys-lru");
-        assert_copies(&one_server().run(&format!("import --db 1 {}", redis.url(0))), "20");
+        assert_copies(&one_server().run(&format!("import --db 101 {}", redis.url(0))), "20");
         assert!(redis.figure("used_memory_peak") < redis.figure("maxmemory"), "{permission}");
     }
 }
@@ -177,7 +177,7 @@ fn a_redis_that_refuses_all_writes_for_lack_of_memory_is_copied() {
     redis.ask(READER);
     redis.leave_free(-1_000_000, "noeviction");
     assert_checked(&redis.url(0), 0, "This Redis fits");
-    assert_copies(&one_server().run(&format!("import --db 1 {}", redis.url(0))), "7");
+    assert_copies(&one_server().run(&format!("import --db 101 {}", redis.url(0))), "7");
     redis.ask("ACL SETUSER ann +info");
     assert_checked(&redis.url_of_ann(), 4, "the import needs WATCH");
 }
@@ -186,7 +186,7 @@ fn a_redis_that_refuses_all_writes_for_lack_of_memory_is_copied() {
 fn a_full_redis_whose_policy_finds_no_key_to_evict_is_copied() {
     let Some(redis) = Redis::with_several_pages() else { return };
     redis.leave_free(-100_000, "volatile-lru");
-    assert_copies(&one_server().run(&format!("import --db 1 {}", redis.url(0))), "1,500");
+    assert_copies(&one_server().run(&format!("import --db 101 {}", redis.url(0))), "1,500");
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn replies_stay_within_the_limits_for_clients_whether_or_not_redis_tells_them() 
         if !is_told {
             redis.ask("ACL SETUSER default -config");
         }
-        assert_copies(&one_server().run(&format!("import --db 1 {}", redis.url(0))), "6");
+        assert_copies(&one_server().run(&format!("import --db 101 {}", redis.url(0))), "6");
         let closed =
             redis.figure("evicted_clients") + redis.figure("client_output_buffer_limit_disconnections");
         assert!(!is_told || closed == 0, "{limit:?}");
@@ -209,7 +209,7 @@ fn a_list_that_changes_between_its_pieces_is_never_copied_torn() {
     let Some(redis) = Redis::start(&["--client-output-buffer-limit", "normal 60kb 0 0"]) else { return };
     redis.eval("for i=1,300 do redis.call('RPUSH','ring',i..string.rep('x',9000)) end");
     let cluster = one_server();
-    let mut import = spawn(&cluster, &format!("import --db 1 {}", redis.url(0)));
+    let mut import = spawn(&cluster, &format!("import --db 101 {}", redis.url(0)));
     let mut writer = TcpStream::connect(("127.0.0.1", redis.port)).expect("Redis listens");
     writer.write_all(b"AUTH secret\r\nCLIENT REPLY OFF\r\n").expect("a login");
     wait_until(|| {
@@ -233,7 +233,7 @@ fn a_long_key_that_never_rests_comes_in_one_reply_if_that_is_harmless() {
     let cluster = one_server();
     let mut writer = TcpStream::connect(("127.0.0.1", redis.port)).expect("Redis listens");
     writer.write_all(b"AUTH secret\r\nCLIENT REPLY OFF\r\n").expect("a login");
-    let mut import = spawn(&cluster, &format!("import --db 1 {}", redis.url(0)));
+    let mut import = spawn(&cluster, &format!("import --db 101 {}", redis.url(0)));
     wait_until(|| {
         writer.write_all(b"ZINCRBY scores 1 player:1\r\n").expect("a point");
         import.try_wait().expect("a status").is_some()
@@ -275,9 +275,10 @@ fn the_import_waits_for_a_redis_that_is_busy_or_has_too_many_clients() {
     let Some(redis) = Redis::start(&["--lua-time-limit", "10"]) else { return };
     redis.ask("SET color green");
     let cluster = one_server();
-    for (db, command, reason) in
-        [(1, "EVAL \"while true do end\" 0", "BUSY"), (2, "CONFIG SET maxclients 1", "max number of clients")]
-    {
+    for (db, command, reason) in [
+        (101, "EVAL \"while true do end\" 0", "BUSY"),
+        (102, "CONFIG SET maxclients 1", "max number of clients"),
+    ] {
         let mut other = TcpStream::connect(("127.0.0.1", redis.port)).expect("Redis listens");
         other.write_all(format!("AUTH secret\r\n{command}\r\n").as_bytes()).expect("a command");
         wait_until(|| !redis.ask("DBSIZE").starts_with('1'));
@@ -299,9 +300,9 @@ fn a_redis_without_the_commands_of_administrators_is_copied() {
     let options = Vec::from_iter(removed.into_iter().flat_map(|name| ["--rename-command", name, ""]));
     let Some(redis) = Redis::with_long_keys(&options) else { return };
     let url = format!("redis://:secret@127.0.0.1:{}", redis.port);
-    assert_checked(&url, 0, "/0 --db 16\n");
+    assert_checked(&url, 0, "/0\n");
     assert_checked(&url, 0, "expiries of hash fields");
-    let ran = one_server().run(&format!("import --db 1 {url}"));
+    let ran = one_server().run(&format!("import --db 101 {url}"));
     assert_copies(&ran, "6");
     ran.says(0, "cannot see whether it makes Redis evict keys");
 }
@@ -333,6 +334,6 @@ fn functions_and_notifications_are_named_as_lost() {
 fn a_name_beyond_the_limit_for_requests_is_left_out() {
     let Some(redis) = Redis::start(&["--client-query-buffer-limit", "1mb"]) else { return };
     redis.eval("redis.call('SET',string.rep('k',2e6),1) redis.call('SET','color','green')");
-    let ran = one_server().run(&format!("import {}", redis.url(0)));
-    assert!(ran.code == 0 && ran.stderr.contains("1 keys, whose names are"), "{:.300}", ran.stderr);
+    let ran = one_server().run(&format!("import --db 100 {}", redis.url(0)));
+    assert!(ran.code == 4 && ran.stderr.contains("1 keys, whose names are"), "{:.300}", ran.stderr);
 }

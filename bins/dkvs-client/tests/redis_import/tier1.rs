@@ -1,5 +1,7 @@
 //! Importing from a server that speaks the Redis protocol. The second tier does so from a real Redis.
 
+use dkvs::Numbering;
+use dkvs::register::Db0;
 use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 
@@ -11,14 +13,36 @@ fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
     let front_end = runtime.block_on(RedisFrontEnd::open(&source));
-    let writes = [("SET color green", "OK"), ("SELECT 1; HSET cart apples 3", "1")];
+    let writes = [
+        ("SET color green", "OK"),
+        ("SELECT 1; HSET cart apples 3", "1"),
+        ("SELECT 100; SET session ada EX 3600", "OK"),
+        ("SELECT 101; RPUSH jobs a b", "2"),
+    ];
     runtime.block_on(async { front_end.connect().await.check(&writes).await });
     let url = format!("redis://{}", front_end.address());
 
     let cluster = Cluster::start_with(1, 1, Vec::new());
     let checked = cluster.run(&format!("import --check --json {url}/1")).json();
     assert_eq!(checked["databases"][0]["types"]["hash"]["keys"], 1, "{checked}");
-    cluster.run_all(&[&format!("import {url}/0"), &format!("import --db 2 {url}/1")]);
+    for arguments in ["0", "1", "0 --db 100", "1 --db 102", "100 --db 2", "101 --db 3"] {
+        cluster.run_all(&[&format!("import {url}/{arguments}")]);
+    }
     cluster.run("get color").is(0, "OK green\n", "");
     cluster.run("register get --db 2 cart").is(0, "OK hash with 1 element\napples\t3\n", "");
+    cluster.check_redis(&[
+        ("GET color", "green"),
+        ("SELECT 1; HGET cart apples", "3"),
+        ("SELECT 2; PERSIST session", "1"),
+        ("SELECT 3; LLEN jobs", "2"),
+    ]);
+    cluster.run(&format!("import {url}/1 --db 100")).says(4, "cannot be quorum keys");
+    cluster.run(&format!("import {url}/40")).is_usage_error("DKVS has no database 40");
+
+    // In the old numbering database 0 has the quorum keys, and scripts expect success although other types stay behind.
+    let old =
+        Cluster::start_configured(1, 1, Vec::new(), |config| config.numbering = Numbering::Old(Db0::Quorum));
+    runtime.block_on(async { front_end.connect().await.check(&[("SADD tags a", "1")]).await });
+    old.run(&format!("import {url}")).says(0, "cannot be quorum keys");
+    old.run("get color").is(0, "OK green\n", "");
 }

@@ -61,17 +61,17 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
     {
         redis.ask(command);
     }
-    let first = cluster.run(&format!("import {}", redis.url(0)));
-    assert!(first.code == 0 && first.text().starts_with("OK 3,002 keys in "), "{first:?}");
+    let first = cluster.run(&format!("import --db 100 {}", redis.url(0)));
+    assert!(first.code == 4 && first.text().starts_with("FAIL 3,002 keys in "), "{first:?}");
     assert!(first.stderr.contains("left out 2 keys, which have the type hash: "), "{first:?}");
     assert!(first.stderr.contains("left out 1 keys, which have the type list: jobs\n"), "{first:?}");
-    assert!(first.stderr.contains("to copy them too, add --db 16\n"), "{first:?}");
+    assert!(first.stderr.contains("to copy them too, use a database from 0 to 31"), "{first:?}");
     cluster.run("keys --count").is(0, "3002\n", "");
     cluster.run("get color").is(0, "OK green\n", "");
 
     redis.ask("SET color blue");
     redis.ask("EXPIRE session 7200");
-    let again = cluster.run(&format!("import --json {}", redis.url(0))).json();
+    let again = cluster.run(&format!("import --db 100 --json {}", redis.url(0))).json();
     assert_eq!((&again["written"], &again["known"]), (&2.into(), &3_000.into()), "{again}");
     cluster.run("get --siblings color").is(0, "OK blue\n", "");
     cluster.advance_clocks(2 * 3_600_000 - 60_000);
@@ -91,7 +91,7 @@ fn with_a_database_strings_become_registers() {
     for command in ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 67108864 x"] {
         redis.ask(command);
     }
-    let import = format!("import --db 4 {}", redis.url(0));
+    let import = format!("import --db 104 {}", redis.url(0));
     let first = cluster.run(&import);
     assert!(first.code == 4 && first.text().starts_with("FAIL 3 keys in "), "{first:?}");
     assert!(first.stderr.contains("whose values have more than 67108864 bytes: long\n"), "{first:?}");
@@ -124,7 +124,7 @@ fn collections_come_with_their_expiries_and_binary_elements() {
     for (key, _) in &expected {
         redis.ask(&format!("PEXPIREAT {key} 4102444800000"));
     }
-    let import = format!("import --json --db 2 {}", redis.url(0));
+    let import = format!("import --json --db 102 {}", redis.url(0));
     let first = cluster.run(&import);
     assert_eq!((first.code, &first.json()["written"]), (0, &json!(4)), "{first:?}");
     for (key, elements) in expected {
@@ -156,7 +156,7 @@ fn large_collections_are_copied_and_giant_elements_are_named_without_being_downl
     };
     redis.eval("redis.call('HSET','giant','a',string.rep('x',4e7))");
     let import = |login: &str| {
-        let ran = cluster.run(&format!("import --json --db 1 redis://{login}@127.0.0.1:{}", redis.port));
+        let ran = cluster.run(&format!("import --json --db 101 redis://{login}@127.0.0.1:{}", redis.port));
         assert_eq!(ran.code, 4, "{ran:?}");
         ran.json()["left_out"]["which have an element of more than 8388608 bytes"]["keys"].clone()
     };
@@ -195,7 +195,7 @@ fn streams_come_with_their_groups_and_a_long_entry_is_named() {
         redis.ask(command);
     }
     let import = |options: &str| cluster.run(&format!("import --json {options} {}", redis.url(0)));
-    for db in [1, 16] {
+    for db in [101, 16] {
         assert_eq!(import(&format!("--db {db}")).json()["written"], 2);
         assert_eq!(import(&format!("--db {db}")).json()["known"], 2);
         cluster.check_redis(&[
@@ -214,14 +214,14 @@ fn streams_come_with_their_groups_and_a_long_entry_is_named() {
     }
 
     redis.ask("PEXPIREAT empty 4102444800000");
-    assert_eq!(import("--db 3").code, 0);
-    cluster.redis(&["SELECT 3", "PERSIST empty"]);
+    assert_eq!(import("--db 103").code, 0);
+    cluster.redis(&["SELECT 103", "PERSIST empty"]);
 
     redis.ask("CONFIG RESETSTAT");
     assert_eq!(import("--check").code, 0);
 
     redis.eval("redis.call('XADD','log','*','a',string.rep('x',2^23))");
-    for options in ["--check", "--db 2"] {
+    for options in ["--check", "--db 102"] {
         let ran = import(options);
         assert!(ran.code == 4 && ran.text().contains("an element of more than"), "{ran:?}");
     }
@@ -291,8 +291,8 @@ fn a_private_authority_and_a_client_certificate_come_from_files() {
     import("--cacert leaf.key").is_usage_error("leaf.key has no certificate");
     let files = "--cacert ca.pem --cert leaf.pem --key leaf.key";
     let checked = import(&format!("--check {files}"));
-    assert!(checked.code == 0 && checked.text().ends_with(&format!("/0 --db 16 {files}\n")), "{checked:?}");
-    assert_eq!(import(&format!("--db 1 {files}")).code, 0);
+    assert!(checked.code == 0 && checked.text().ends_with(&format!("/0 {files}\n")), "{checked:?}");
+    assert_eq!(import(&format!("--db 101 {files}")).code, 0);
     cluster.run("register get cart").is(0, "OK hash with 1 element\napples\t3\n", "");
 }
 
@@ -303,13 +303,13 @@ fn an_error_of_redis_is_no_deleted_key() {
     redis.ask("SET color green");
     for command in ["get", "strlen", "pttl"] {
         assert_eq!(redis.ask(&format!("ACL SETUSER ann on >pass ~* +@all -{command}")), "OK\n");
-        let ran = cluster.run(&format!("import redis://ann:pass@127.0.0.1:{}", redis.port));
+        let ran = cluster.run(&format!("import --db 100 redis://ann:pass@127.0.0.1:{}", redis.port));
         assert!(ran.code == 4 && ran.stderr.contains("cannot read the key color: NOPERM"), "{ran:?}");
     }
     redis.ask("ACL SETUSER bob on >pass ~* +@read +@connection");
     let import = format!("import redis://bob:pass@127.0.0.1:{}", redis.port);
-    assert!(cluster.run(&import).text().starts_with("OK 1 keys"));
-    let ran = cluster.run(&format!("{import} --db 1"));
+    assert!(cluster.run(&format!("{import} --db 100")).text().starts_with("OK 1 keys"));
+    let ran = cluster.run(&import);
     assert!(ran.code == 4 && ran.stderr.contains("allow this user MULTI and EXEC"), "{ran:?}");
 }
 
@@ -362,9 +362,9 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
     while writes.iter().any(|(node, write)| node.ask(write) != "OK\n") {
         assert!(begun.elapsed() < DEADLINE, "the nodes do not form a cluster");
     }
-    let ran = cluster.run(&format!("import {}", first.url(0)));
-    assert!(ran.text().starts_with("OK 2 keys") && ran.stderr.contains("deletes nothing"), "{ran:?}");
-    let ran = cluster.run(&format!("import --db 1 {}", second.url(0)));
+    let ran = cluster.run(&format!("import --db 100 {}", first.url(0)));
+    assert!(ran.text().starts_with("FAIL 2 keys") && ran.stderr.contains("deletes nothing"), "{ran:?}");
+    let ran = cluster.run(&format!("import --db 101 {}", second.url(0)));
     assert!(
         ran.code == 0 && ran.text().starts_with("OK 3 keys") && ran.stderr.contains("3 masters"),
         "{ran:?}"
@@ -381,14 +381,14 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
 
     for ports in [[first.port, second.port, third.port], [first.port, first.port, second.port]] {
         let empty = Cluster::start_with(1, 1, Vec::new());
-        let ran = empty.run(&format!("import --db 1 redis://:secret@127.0.0.1:{}", balancer(ports)));
+        let ran = empty.run(&format!("import --db 101 redis://:secret@127.0.0.1:{}", balancer(ports)));
         assert!(ran.code == 0 && ran.text().starts_with("OK 3 keys"), "behind a load balancer: {ran:?}");
     }
 
     first.ask("ACL SETUSER ann on >pass ~* +@all -cluster -info");
     fails(&format!("redis://ann:pass@127.0.0.1:{}", first.port), "one node of a Redis Cluster");
     second.ask(&format!("CLUSTER SETSLOT 15495 MIGRATING {}", first.ask("CLUSTER MYID").trim()));
-    for options in ["", "--db 1", "--check"] {
+    for options in ["", "--db 101", "--check"] {
         fails(&format!("{} {options}", third.url(0)), "slots of this Redis Cluster are moving");
     }
 }
