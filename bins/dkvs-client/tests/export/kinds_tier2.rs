@@ -72,9 +72,17 @@ fn explain_tells_what_a_name_is_and_how_to_read_it() {
         ("cart", "set that merges, with 2 members", "dkvs-client members get cart"),
         ("room:7", "partition key, with 2 items", "dkvs-client item range room:7"),
         ("sensor", "partition key, with at least 100 items", "dkvs-client item range --limit 100 sensor"),
-        ("mode", "register in database 3", "dkvs-client register get --db 3 mode"),
-        ("seen", "set in database 1, with 300 members", "redis-cli -n 101 SSCAN seen 0 COUNT 100"),
-        ("log", "stream in database 1, with 0 entries", "redis-cli -n 101 XRANGE log - + COUNT 100"),
+        ("mode", "register in database 103 (namespace 3)", "dkvs-client register get --db 3 mode"),
+        (
+            "seen",
+            "set in database 101 (namespace 1), with 300 members",
+            "redis-cli -n 101 SSCAN seen 0 COUNT 100",
+        ),
+        (
+            "log",
+            "stream in database 101 (namespace 1), with 0 entries",
+            "redis-cli -n 101 XRANGE log - + COUNT 100",
+        ),
         ("job:1", "hash in the bundle of database 16, with 1 field", "redis-cli -n 16 HGETALL job:1"),
     ] {
         let hint = format!("\"{key}\" is a {identity}. Read it with:\n  {command}\n");
@@ -87,7 +95,7 @@ fn explain_tells_what_a_name_is_and_how_to_read_it() {
     assert!(cart.text().contains("\n  set  ") && !cart.text().contains("value"), "{cart:?}");
     cluster
         .run_args(["lock", "nightly", "--", CLIENT, "--timeout", "30s", "explain", "nightly"])
-        .says(0, "is a lock in database 1, with a holder and 0 waiters");
+        .says(0, "is a lock in database 101 (namespace 1), with a holder and 0 waiters");
 }
 
 #[test]

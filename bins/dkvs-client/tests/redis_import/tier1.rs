@@ -16,7 +16,7 @@ fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {
     let writes = [
         ("SET color green", "OK"),
         ("SELECT 1; HSET cart apples 3", "1"),
-        ("SELECT 100; SET session ada EX 3600", "OK"),
+        ("SELECT 100; SET session ada EXAT 4102444800", "OK"),
         ("SELECT 101; RPUSH jobs a b", "2"),
     ];
     runtime.block_on(async { front_end.connect().await.check(&writes).await });
