@@ -19,7 +19,9 @@ use dkvs_core::text;
 use dkvs_proto::context::ContextKeys;
 use zeroize::Zeroizing;
 
-use super::{Credential, KEY_LEN, PREFIX, Role, SHOWN_LEN, Secret, read_key, show_key};
+use super::{
+    Credential, CredentialError, DatabaseLimit, KEY_LEN, PREFIX, Role, SHOWN_LEN, Secret, read_key, show_key,
+};
 
 /// Most secrets in a file. A key rotation needs two.
 const SECRETS_MAX: usize = 16;
@@ -213,13 +215,32 @@ impl Secrets {
     /// Derives a client's credential from the first secret other than `0 open`.
     #[must_use]
     pub fn credential(&self, role: Role, name: &str) -> Credential {
-        let first = self.0.iter().find(|secret| !secret.is_open());
-        first.expect("there is a secret").credential(role, name)
+        self.for_clients().credential(role, None, name)
+    }
+
+    /// Like [`Secrets::credential`], for a client that may use only some databases.
+    ///
+    /// # Errors
+    /// [`CredentialError::Limit`] unless the role is `read` or `write`.
+    pub fn limited_credential(
+        &self,
+        role: Role,
+        name: &str,
+        limit: DatabaseLimit,
+    ) -> Result<Credential, CredentialError> {
+        if !role.takes_limit() {
+            return Err(CredentialError::Limit);
+        }
+        Ok(self.for_clients().credential(role, Some(limit), name))
+    }
+
+    fn for_clients(&self) -> &Secret {
+        self.0.iter().find(|secret| !secret.is_open()).expect("there is a secret")
     }
 
     /// The credential with which a server calls others.
     pub(super) fn own_credential(&self, role: Role, name: &str) -> Credential {
-        self.0[0].credential(role, name)
+        self.0[0].credential(role, None, name)
     }
 
     /// Whether unauthenticated callers are accepted.
@@ -229,9 +250,18 @@ impl Secrets {
 
     /// Derives a client's credential from the secret with this number, if there is one.
     #[must_use]
-    pub fn credential_of(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
+    pub fn credential_of(
+        &self,
+        role: Role,
+        limit: Option<DatabaseLimit>,
+        name: &str,
+        secret: u16,
+    ) -> Option<Credential> {
+        if limit.is_some() && !role.takes_limit() {
+            return None;
+        }
         let secret = self.0.iter().find(|known| known.number == secret)?;
-        let credential = secret.credential(role, name);
+        let credential = secret.credential(role, limit, name);
         Some(credential).filter(|credential| credential.role == role && credential.name == name)
     }
 

@@ -16,7 +16,7 @@ use dkvs_proto::context::ContextKeys;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Credential, Role, Secrets, is_client_name};
+use super::{Credential, DatabaseLimit, Role, Secrets, is_client_name};
 
 /// The most names that a cluster can revoke. All of them travel in one message.
 pub const REVOKED_NAMES_MAX: usize = 10_000;
@@ -87,11 +87,17 @@ impl Accepted {
         Self { contexts: Arc::new(secrets.contexts()), secrets, revoked }
     }
 
-    fn credential(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
+    fn credential(
+        &self,
+        role: Role,
+        limit: Option<DatabaseLimit>,
+        name: &str,
+        secret: u16,
+    ) -> Option<Credential> {
         let is_revoked = role != Role::Server
             && !self.revoked.is_empty()
             && self.revoked.contains(&name.to_ascii_lowercase());
-        let credential = self.secrets.credential_of(role, name, secret)?;
+        let credential = self.secrets.credential_of(role, limit, name, secret)?;
         if is_revoked {
             return None;
         }
@@ -239,20 +245,26 @@ impl Keys {
         }
     }
 
-    /// The credential that a caller must hold if it claims this role, name and number of a secret. `None` if that claim
-    /// is not accepted.
+    /// The credential that a caller must hold if it claims this role, limit, name and number of a secret. `None` if
+    /// that claim is not accepted.
     #[must_use]
-    pub fn accepted(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
+    pub fn accepted(
+        &self,
+        role: Role,
+        limit: Option<DatabaseLimit>,
+        name: &str,
+        secret: u16,
+    ) -> Option<Credential> {
         match &self.0 {
             KeyHolder::Open => Some(Credential::open()).filter(|open| {
-                let claimed = (role, name, secret);
-                claimed == (open.role, open.name.as_str(), open.secret)
+                let claimed = (role, limit, name, secret);
+                claimed == (open.role, open.limit, open.name.as_str(), open.secret)
             }),
             KeyHolder::Client(_) | KeyHolder::Beside(..) => None,
             KeyHolder::Server(shared) => {
                 let is_held =
                     shared.holds.load(Ordering::SeqCst) > 0 && role != Role::Server && is_client_name(name);
-                if is_held { None } else { shared.accepted.borrow().credential(role, name, secret) }
+                if is_held { None } else { shared.accepted.borrow().credential(role, limit, name, secret) }
             }
         }
     }
@@ -273,8 +285,9 @@ impl Keys {
     /// handshake.
     #[must_use]
     pub fn accepts(&self, credential: &Credential) -> bool {
-        let Credential { role, name, secret, .. } = credential;
-        let is_accepted = self.accepted(*role, name, *secret).is_some_and(|accepted| accepted == *credential);
+        let Credential { role, limit, name, secret, .. } = credential;
+        let is_accepted =
+            self.accepted(*role, *limit, name, *secret).is_some_and(|accepted| accepted == *credential);
         if is_accepted {
             self.shown(credential);
         }
@@ -287,8 +300,8 @@ impl Keys {
         match &self.0 {
             KeyHolder::Open | KeyHolder::Client(_) => true,
             KeyHolder::Server(shared) | KeyHolder::Beside(shared, ..) => {
-                let Credential { role, name, secret, .. } = credential;
-                let accepted = shared.accepted.borrow().credential(*role, name, *secret);
+                let Credential { role, limit, name, secret, .. } = credential;
+                let accepted = shared.accepted.borrow().credential(*role, *limit, name, *secret);
                 accepted.is_some_and(|accepted| accepted == *credential)
             }
         }

@@ -11,6 +11,9 @@
 //! [`Role`], its name and the number of the secret, from which any server derives the same key. Adding a client
 //! therefore changes nothing on the servers.
 //!
+//! A credential may have a [`DatabaseLimit`]. That is written as a part of the role, `write-db1_2`, so the key depends
+//! on it, and a release without limits finds no role that it knows.
+//!
 //! During a key rotation the file holds several secrets: servers use the first and accept all. [`Keys`] holds the
 //! current secrets and revoked names of a running process.
 //!
@@ -19,11 +22,13 @@
 //! - keys that this crate holds are zeroed when dropped.
 //!
 //! This crate knows no sockets: the handshake that proves a credential is in `dkvs-net`, and TLS is in `dkvs-tls`.
-//! Credentials do not expire, and cannot be restricted to part of the key space.
+//! Credentials do not expire.
 
 mod file;
 
 mod keys;
+
+mod limit;
 
 #[cfg(test)]
 mod tests;
@@ -40,6 +45,7 @@ use zeroize::Zeroizing;
 
 pub use self::file::{KeyFileError, LineProblem, Secrets};
 pub use self::keys::{Changes, ClientHold, Keys, REVOKED_NAMES_MAX, TooManyRevoked};
+pub use self::limit::DatabaseLimit;
 
 /// Length of a key, in bytes.
 pub const KEY_LEN: usize = 32;
@@ -53,6 +59,11 @@ const CHECKSUM_LEN: usize = 4;
 
 /// Starts every credential. The digit is the version of the derivation.
 const PREFIX: &str = "dkvs1";
+
+/// In a credential, these precede and separate the databases of its limit. URLs and connection strings need no escapes
+/// for them.
+const LIMIT_PREFIX: &str = "-db";
+const LIMIT_SEPARATOR: &str = "_";
 
 /// A secret key, or one derived from it.
 pub type Key = Zeroizing<[u8; KEY_LEN]>;
@@ -79,6 +90,19 @@ impl Role {
     #[doc(hidden)]
     pub fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|&role| role as u8 == byte)
+    }
+
+    /// Whether a credential of this role can have a [`DatabaseLimit`]. The other roles concern the whole cluster.
+    fn takes_limit(self) -> bool {
+        matches!(self, Self::Read | Self::Write)
+    }
+
+    /// The role as a credential has it: with its limit.
+    fn with_limit(self, limit: Option<DatabaseLimit>) -> String {
+        match limit {
+            Some(limit) => format!("{self}{LIMIT_PREFIX}{}", limit.joined(LIMIT_SEPARATOR)),
+            None => self.name().into(),
+        }
     }
 
     fn name(self) -> &'static str {
@@ -120,6 +144,12 @@ pub enum CredentialError {
     /// The role is unknown.
     #[error("the role of a client must be monitor, read, write or admin")]
     Role,
+    /// The role cannot be limited to some databases.
+    #[error(
+        "only the roles read and write can be limited to some databases, because monitor and admin see the whole \
+         cluster: choose one of those, or leave out --db"
+    )]
+    Limit,
     /// The name is empty, too long, or has invalid characters.
     #[error(
         "the name of a client must have 1 to {CLIENT_NAME_LEN_MAX} letters, digits, hyphens or underscores"
@@ -137,6 +167,7 @@ pub enum CredentialError {
 #[derive(Clone)]
 pub struct Credential {
     role: Role,
+    limit: Option<DatabaseLimit>,
     name: String,
     /// The number of the secret that it was derived from. 0 stands for a cluster without secrets.
     secret: u16,
@@ -147,13 +178,25 @@ impl Credential {
     /// The credential that everyone uses in a cluster without secrets. Its key is public, so it proves nothing.
     #[must_use]
     pub fn open() -> Self {
-        Self { role: Role::Server, name: "open".into(), secret: 0, key: Zeroizing::new([0; KEY_LEN]) }
+        Self {
+            role: Role::Server,
+            limit: None,
+            name: "open".into(),
+            secret: 0,
+            key: Zeroizing::new([0; KEY_LEN]),
+        }
     }
 
     /// The role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
+    }
+
+    /// The databases that the client may use. `None` for all.
+    #[must_use]
+    pub fn limit(&self) -> Option<DatabaseLimit> {
+        self.limit
     }
 
     /// The name of the client.
@@ -176,7 +219,7 @@ impl Credential {
     /// Encodes the credential, key included, as the line that its holder is given.
     #[must_use]
     pub fn line(&self) -> Zeroizing<String> {
-        let label = format!("{PREFIX}.{}.{}.{}", self.role, self.name, self.secret);
+        let label = format!("{PREFIX}.{}.{}.{}", self.role.with_limit(self.limit), self.name, self.secret);
         let mut line = Zeroizing::new(String::with_capacity(label.len() + 1 + SHOWN_LEN));
         line.push_str(&label);
         line.push('.');
@@ -193,20 +236,24 @@ impl FromStr for Credential {
         let line = line.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}'));
         let parts: Vec<&str> = line.split('.').collect();
         let [PREFIX, role, name, secret, key] = parts[..] else { return Err(CredentialError::Shape) };
-        let role = role.parse()?;
+        let (role, limit) =
+            role.split_once(LIMIT_PREFIX).map_or((role, None), |(role, limit)| (role, Some(limit)));
+        let role: Role = role.parse()?;
+        let limit = limit.map(|numbers| DatabaseLimit::split(numbers, LIMIT_SEPARATOR));
+        let limit = limit.transpose().map_err(|_| CredentialError::Damaged)?;
         let name = client_name(name)?;
         let number = secret.parse().ok().filter(|&number: &u16| number > 0 && number.to_string() == secret);
         let secret = number.ok_or(CredentialError::Damaged)?;
-        let label = format!("{PREFIX}.{role}.{name}.{secret}");
+        let label = format!("{PREFIX}.{}.{name}.{secret}", role.with_limit(limit));
         let key = read_key(&label, key).ok_or(CredentialError::Damaged)?;
-        Ok(Self { role, name, secret, key })
+        Ok(Self { role, limit, name, secret, key })
     }
 }
 
 /// Compares the keys in constant time.
 impl PartialEq for Credential {
     fn eq(&self, other: &Self) -> bool {
-        let labels = |it: &Self| (it.role, it.secret);
+        let labels = |it: &Self| (it.role, it.limit, it.secret);
         labels(self) == labels(other) && self.name == other.name && self.key.ct_eq(&*other.key).into()
     }
 }
@@ -215,7 +262,7 @@ impl Eq for Credential {}
 
 impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Credential({} {}, secret {})", self.role, self.name, self.secret)
+        write!(f, "Credential({} {}, secret {})", self.role.with_limit(self.limit), self.name, self.secret)
     }
 }
 
@@ -235,12 +282,13 @@ impl Secret {
         self.number == 0
     }
 
-    fn credential(&self, role: Role, name: &str) -> Credential {
+    fn credential(&self, role: Role, limit: Option<DatabaseLimit>, name: &str) -> Credential {
         if self.is_open() {
             return Credential::open();
         }
-        let info = [b"client ", role.name().as_bytes(), b" ", name.as_bytes()];
-        Credential { role, name: name.into(), secret: self.number, key: derive(&self.key, &info) }
+        let rights = role.with_limit(limit);
+        let info = [b"client ", rights.as_bytes(), b" ", name.as_bytes()];
+        Credential { role, limit, name: name.into(), secret: self.number, key: derive(&self.key, &info) }
     }
 
     /// The key that authenticates *contexts*, the version vectors that clients get with a value and send back with a

@@ -116,7 +116,7 @@ fn a_file_of_secrets_reads_back_in_its_order() {
     let credential = |secrets: &Secrets| secrets.credential(Role::Read, "web");
     assert_eq!(credential(&read), credential(&secrets));
     assert_eq!(credential(&read).secret(), 2);
-    assert_eq!(read.credential_of(Role::Read, "web", 1), Some(credential(&self::secrets())));
+    assert_eq!(read.credential_of(Role::Read, None, "web", 1), Some(credential(&self::secrets())));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn the_first_secret_comes_beside_callers_without_one() {
     let shop = secrets.credential(Role::Write, "shop");
     assert_eq!((shop.secret(), keys.own()), (1, Credential::open()));
     assert!(keys.is_open() && keys.accepts(&shop) && keys.accepts(&Credential::open()));
-    assert_eq!(keys.accepted(Role::Read, "shop", 0), None, "nobody has a name without a secret");
+    assert_eq!(keys.accepted(Role::Read, None, "shop", 0), None, "nobody has a name without a secret");
     assert!(!secrets.drop_unused(1), "it is the only one");
     assert!(secrets.use_first(1));
     let mut read = Secrets::parse(&secrets.text(), "cluster.key").unwrap();

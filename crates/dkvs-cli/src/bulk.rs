@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::args::Common;
 use crate::args::backup::RestoreOp;
 use crate::args::bulk::{BulkOp, Source};
-use crate::connect::{Cluster, copies, role};
+use crate::connect::{Cluster, copies, require_all_databases, role};
 use crate::failure::Failure;
 use crate::keys;
 use crate::output::{Format, OutcomeJson, Output};
@@ -36,6 +36,12 @@ struct CheckJson<J> {
 
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let common = &Common { answers_len_max: Some(ANSWERS_LEN_MAX), ..common.clone() };
+    if !matches!(op, BulkOp::Keys(_) | BulkOp::Verify { .. } | BulkOp::Import { check: true, .. }) {
+        require_all_databases(
+            common,
+            "backups, restores, exports and imports, as they work on all databases",
+        )?;
+    }
     match op {
         BulkOp::Keys(op) => keys::run(op, common, out).await,
         BulkOp::Export { file, from, resume } => export(file, from.as_ref(), *resume, common, out).await,

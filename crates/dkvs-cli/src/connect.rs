@@ -161,6 +161,12 @@ pub(crate) fn role(common: &Common) -> Result<dkvs::Role, Failure> {
     Ok(config_with_credential(common)?.endpoint.keys.own().role())
 }
 
+/// Fails if the credential is limited to some databases. `what` needs all of them.
+pub(crate) fn require_all_databases(common: &Common, what: &str) -> Result<(), Failure> {
+    let limit = config_with_credential(common)?.endpoint.keys.own().limit();
+    limit.map_or(Ok(()), |limit| Err(Failure::NotChanged(limit.refusal(what))))
+}
+
 /// Fails unless the credential has the role `admin`. Otherwise every server would refuse, and appear to be down.
 pub(crate) fn require_admin(common: &Common) -> Result<(), Failure> {
     let role = role(common)?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use dkvs_auth::{Role, client_name};
+use dkvs_auth::{DatabaseLimit, Role, client_name};
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerName;
 
@@ -178,6 +178,11 @@ pub(crate) struct Keygen {
     /// The rights of the client: monitor, read, write or admin. Each includes the one before
     #[arg(long, value_name = "ROLE", requires = "client")]
     pub(crate) role: Option<Role>,
+
+    /// Limit a client of the role read or write to these databases, such as 1,2. Quorum keys are database 100
+    /// [default: all]
+    #[arg(long, value_name = "N,...", requires = "client")]
+    pub(crate) db: Option<DatabaseLimit>,
 
     /// Write the credential to this file, which only its owner can read, instead of printing it
     #[arg(long, value_name = "FILE", requires = "client")]

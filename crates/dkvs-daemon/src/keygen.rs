@@ -20,12 +20,16 @@ const FILE_DEFAULT: &str = "cluster.key";
 const NEXT: &str = "Next: copy it to every server, and have the server read it: pkill -HUP dkvs-server";
 
 pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
-    let Keygen { file: named, client, role, output, if_missing, open, add, first, drop } = plan;
+    let Keygen { file: named, client, role, db, output, if_missing, open, add, first, drop } = plan;
     let file = named.as_deref().unwrap_or(Path::new(FILE_DEFAULT));
     check_path("FILE", file, Path::new(""))?;
     let shown = file.display();
     if let (Some(client), Some(role)) = (client, role) {
-        let credential = Secrets::read(file)?.credential(*role, client);
+        let secrets = Secrets::read(file)?;
+        let credential = match db {
+            Some(limit) => secrets.limited_credential(*role, client, *limit)?,
+            None => secrets.credential(*role, client),
+        };
         let line = format!("{}\n", *credential.line());
         return match output {
             Some(output) => write_credential(output, &line, file),

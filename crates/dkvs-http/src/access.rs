@@ -6,7 +6,7 @@
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
-use dkvs_auth::{Credential, Keys, Role};
+use dkvs_auth::{Credential, DatabaseLimit, Keys, Role};
 
 use crate::answer::failed;
 use crate::request::rest_of;
@@ -39,10 +39,15 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
 /// Checks that a request has a credential with the necessary role, or returns the refusal to send. `keys` are *open* if
 /// the cluster has no key, or is still moving to one. A caller without a credential may then do everything.
 /// So without a key, a proxy is served only if the operator has named one, which `expects_proxy` says.
-pub(crate) fn check(keys: &Keys, expects_proxy: bool, request: &Request) -> Result<(), Box<Response>> {
+/// Returns the credential's limit, which is still to be [checked](crate::limit).
+pub(crate) fn check(
+    keys: &Keys,
+    expects_proxy: bool,
+    request: &Request,
+) -> Result<Option<DatabaseLimit>, Box<Response>> {
     let is_on_this_machine = caller::is_on_this_machine(request);
     let Some(needed) = needed(request.method(), request.uri().path(), is_on_this_machine) else {
-        return Ok(());
+        return Ok(None);
     };
     if !keys.has_secrets() && !expects_proxy && caller::is_proxied(request) {
         let reason = "this request comes through a proxy, and without a key anybody who reaches that proxy could read \
@@ -53,7 +58,7 @@ pub(crate) fn check(keys: &Keys, expects_proxy: bool, request: &Request) -> Resu
     match accepted(keys, request.headers()) {
         None if keys.is_open() => {
             keys.shown(&Credential::open());
-            Ok(())
+            Ok(None)
         }
         None => {
             let reason = format!(
@@ -67,7 +72,7 @@ pub(crate) fn check(keys: &Keys, expects_proxy: bool, request: &Request) -> Resu
             let reason = format!("this takes a credential with the role {needed}, not {role}");
             Err(Box::new(failed(StatusCode::FORBIDDEN, "forbidden", &reason)))
         }
-        Some(_) => Ok(()),
+        Some(credential) => Ok(credential.limit()),
     }
 }
 

@@ -5,13 +5,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use dkvs::{Bytes, Operation};
+use dkvs_auth::DatabaseLimit;
 use dkvs_browse::{Browser, Contents, ContentsPage, Names, Paging, Search, SummaryPage};
 use dkvs_commands::ReadableBytes;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_json::{Cuts, SummaryJson, contents_json};
 use dkvs_metrics::Permit;
 use serde::Deserialize;
@@ -55,12 +58,17 @@ pub(crate) struct BrowseQuery {
 }
 
 /// Estimates the number of keys in each database that has any.
-pub(crate) async fn databases(State(front_end): State<Arc<FrontEnd>>) -> Response {
+pub(crate) async fn databases(
+    State(front_end): State<Arc<FrontEnd>>,
+    limit: Option<Extension<DatabaseLimit>>,
+) -> Response {
     let client = &front_end.client;
     // An idle front end may not know the cluster's protocol yet.
     let _ = timeout(COUNTS_TIME_MAX, client.refresh()).await;
+    let is_allowed = |keyspace| limit.is_none_or(|limit| limit.allows(keyspace, client.driver().numbering()));
     let databases = client.driver().register_counts(COUNTS_TIME_MAX).await.map(|counts| {
-        let used = counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0);
+        let used =
+            (0..=u8::MAX).zip(counts).filter(|(db, keys)| *keys > 0 && is_allowed(Keyspace::stored(*db)));
         Value::from_iter(used.map(|(db, keys)| json!({ "db": db, "keys": keys })))
     });
     crate::json(

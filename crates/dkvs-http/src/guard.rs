@@ -17,7 +17,7 @@ use dkvs::ServerList;
 use dkvs::servers::Host;
 
 use crate::answer::{Early, failed};
-use crate::{FrontEnd, access, escape, stop, timeout};
+use crate::{FrontEnd, access, escape, limit, stop, timeout};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -90,11 +90,15 @@ impl Hosts<'_> {
 }
 
 /// Middleware: applies the cross-site and credential checks, and adds the security headers.
-pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Request, next: Next) -> Response {
+pub(crate) async fn guard(
+    State(front_end): State<Arc<FrontEnd>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let ring = front_end.client.ring();
     let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };
     let mut answer = match hosts.check(request.method(), request.headers()) {
-        Ok(()) => match access::check(&front_end.credentials, !front_end.hosts.is_empty(), &request) {
+        Ok(()) => match authorize(&front_end, &mut request).await {
             Ok(()) => run(&front_end, request, next).await.unwrap_or_else(|(_, failure)| failure),
             Err(refusal) => *refusal,
         },
@@ -105,6 +109,16 @@ pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Reque
         headers.entry(name).or_insert(value);
     }
     answer
+}
+
+/// Checks the request's credential. If that is limited to some databases, the request gets the limit as an extension.
+async fn authorize(front_end: &FrontEnd, request: &mut Request) -> Result<(), Box<Response>> {
+    let limit = access::check(&front_end.credentials, !front_end.hosts.is_empty(), request)?;
+    let Some(limit) = limit else { return Ok(()) };
+    request.extensions_mut().insert(limit);
+    let uri = request.uri().clone();
+    // Boxed, to keep the future of other requests small.
+    Box::pin(limit::confine(limit, &front_end.client, uri.path())).await
 }
 
 /// Applies the options that all routes have, and runs the handler.

@@ -14,6 +14,7 @@
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key. Without one, it refuses the proxies that `caller` detects.
+//! - `limit` keeps a credential within its databases.
 //! - `exchange` and `linger` ensure that a refusal reaches its client, with the field `kind` that names its cause.
 //! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
 //!
@@ -38,6 +39,8 @@ mod stop;
 mod guard;
 
 mod access;
+
+mod limit;
 
 mod caller;
 

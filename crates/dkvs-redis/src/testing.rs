@@ -73,6 +73,7 @@ pub fn run_script(
         is_read_only: false,
         version: Version::Two,
         role: None,
+        allowed: None,
         db: 1,
         seed: 0,
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),

@@ -1,4 +1,4 @@
-//! The single entry point for requests: checks the caller's role, the ring and the key, then routes the request.
+//! The single entry point for requests: checks the caller's rights, the ring and the key, then routes the request.
 //!
 //! A server has one thread, so a handler must not block. A request that needs only the cache runs inline, within the
 //! current tick of the event loop. Everything else runs as a task.
@@ -24,6 +24,7 @@
 mod barrier;
 pub(crate) mod current;
 mod front_end;
+mod limit;
 mod membership;
 mod quorum_keys;
 mod register;
@@ -52,6 +53,7 @@ use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::{Pacing, PerKind, RecordKind, Replica, ReplicaError, WriteOptions};
 use futures::FutureExt;
 
+use self::limit::confine;
 use self::role::permit;
 use crate::membership::Membership;
 use crate::observation::metrics::Metrics;
@@ -77,13 +79,20 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(crate) fn handle(self: &Rc<Self>, Arrived { from, role, request, lease }: Arrived, reply: Responder) {
+    pub(crate) fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder) {
+        let Arrived { from, role, limit, request, lease } = arrived;
         if let Err(refusal) = permit(role, &request) {
             tracing::debug!(%from, %role, "a caller exceeds its role");
             return self.refuse(&request, refusal, reply);
         }
+        if let Some(limit) = limit
+            && let Err(refusal) = confine(limit, self.owners.peers.ring.features().numbering(), &request)
+        {
+            tracing::debug!(%from, %limit, "a caller exceeds its databases");
+            return self.refuse(&request, refusal, reply);
+        }
         match request {
-            Request::Client(request) => self.client(request, lease, reply),
+            Request::Client(request) => self.client(request, limit.is_some(), lease, reply),
             Request::Replica(request) => self.replica(from, request, lease, reply),
             Request::Admin(request) => {
                 // An `Explain` without a key asks for the server's health, which needs no matching ring.
@@ -129,7 +138,7 @@ impl Dispatcher {
 
     // ---------------------------------------------------------------------------------------------- clients
 
-    fn client(self: &Rc<Self>, mut request: ClientRequest, lease: Lease, reply: Responder) {
+    fn client(self: &Rc<Self>, mut request: ClientRequest, is_limited: bool, lease: Lease, reply: Responder) {
         // A client that knows only `servers.txt` sends the ring id of epoch 0, the view before any was decided. Accept
         // that id for requests that this server coordinates, which is safe because the whole quorum is then counted on
         // the current ring.
@@ -191,7 +200,7 @@ impl Dispatcher {
             ClientRequest::OutcomesSoFar(batch) => {
                 reply.send(ClientAnswer::Proposed(self.registers.outcomes_so_far(batch)));
             }
-            ClientRequest::ListRegisters { list, db } => self.list_registers(list, db, reply),
+            ClientRequest::ListRegisters { list, db } => self.list_registers(list, db, is_limited, reply),
             ClientRequest::ReadRegisters(read) => self.read_registers(read, reply),
             ClientRequest::ReadPages(read) => self.read_pages(read, reply),
             ClientRequest::WritePages(write) => self.write_pages(write, Effect::Put, reply),
@@ -199,7 +208,7 @@ impl Dispatcher {
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
             // Sorted runs, barriers and watches apply to both kinds of keys. Front end requests apply to neither.
-            ClientRequest::ReadRun(read) => self.read_run(read, reply),
+            ClientRequest::ReadRun(read) => self.read_run(read, is_limited, reply),
             ClientRequest::WriteRun(run) => self.write_run(run, lease, reply),
             ClientRequest::Barrier(barrier) => self.barrier(barrier, reply),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),

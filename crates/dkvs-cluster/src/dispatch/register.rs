@@ -16,6 +16,7 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::{RecordKind, ReplicaError};
 
+use super::limit::page_within;
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
 
@@ -122,9 +123,12 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn list_registers(&self, list: List, db: u8, reply: ClientReply) {
+    pub(super) fn list_registers(&self, list: List, db: u8, is_limited: bool, reply: ClientReply) {
         let expired_before = self.registers.expired_before();
-        self.list(reply, async move |replica| replica.list_registers(list, db, expired_before).await);
+        self.list(reply, async move |replica| {
+            let read = async |list| replica.list_registers(list, db, expired_before).await;
+            if is_limited { page_within(db, list, |listed| listed, read).await } else { read(list).await }
+        });
     }
 
     pub(super) fn read_pages(&self, read: ReadPages, reply: ClientReply) {

@@ -16,9 +16,10 @@ use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::client::ClientAnswer;
 use dkvs_proto::message::register::CopiedState;
 use dkvs_proto::message::replica::{DigestedEntry, ReplicaAnswer};
-use dkvs_proto::message::run::{ReadRun, RunNames, RunOutcome, RunPart, WRITES_MAX, WriteRun};
+use dkvs_proto::message::run::{OwnRun, ReadRun, RunNames, RunOutcome, RunPart, WRITES_MAX, WriteRun};
 use dkvs_replica::{Pacing, RecordKind, ReplicaError, WriteOptions};
 
+use super::limit::page_within;
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
 use crate::requests::key::check_key;
@@ -33,15 +34,21 @@ impl Dispatcher {
     }
 
     /// Reads a run for a backup: either its values, or only a checksum of them.
-    pub(super) fn read_run(self: &Rc<Self>, read: ReadRun, reply: ClientReply) {
+    pub(super) fn read_run(self: &Rc<Self>, read: ReadRun, is_limited: bool, reply: ClientReply) {
         let dispatcher = self.clone();
         self.answer_client(reply, async move {
             let replica = &dispatcher.owners.replica;
             let expired_before = dispatcher.registers.expired_before();
             let ReadRun { list, names, wanted } = read.clone();
-            let answer = match wanted {
-                RunPart::Values => replica.read_run(list, names, expired_before).await.map(ClientAnswer::Run),
-                RunPart::Sum(until) => {
+            let values = async |list| replica.read_run(list, names, expired_before).await;
+            let answer = match (wanted, names) {
+                (RunPart::Values, RunNames::Registers(db)) if is_limited => {
+                    page_within(db, list, |run: &mut OwnRun| &mut run.listed, values)
+                        .await
+                        .map(ClientAnswer::Run)
+                }
+                (RunPart::Values, _) => values(list).await.map(ClientAnswer::Run),
+                (RunPart::Sum(until), _) => {
                     replica.sum_run(list, names, until, expired_before).await.map(ClientAnswer::RunSum)
                 }
             };

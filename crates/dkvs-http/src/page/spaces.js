@@ -56,10 +56,9 @@ function drawSpaces() {
 /** Redis's database 0 comes first. Each space is asked, because the estimates also count expired keys. */
 async function firstSpaceWithKeys() {
   for (const space of new Set([redisDefault(), 'keys', 'items', ...usedDatabases()])) {
-    /** @type {KeyPage | null} */
-    const page = await ask(`v2/browse/${space}?limit=1`, new AbortController().signal).catch(() => null);
-    // After a failure, the listing of that space says what is wrong.
-    if (page?.keys.length !== 0) return space;
+    const asked = ask(`v2/browse/${space}?limit=1`, new AbortController().signal);
+    // A space beyond the credential's limit is skipped. After another failure, its listing says what is wrong.
+    if (await asked.then(page => page.keys.length > 0, error => error.status !== 403)) return space;
   }
   return redisDefault();
 }

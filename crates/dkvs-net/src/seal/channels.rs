@@ -386,7 +386,8 @@ impl Channels {
             return Err(Junk::Stranger);
         }
         let claim = Claim::read(hello).ok_or(Junk::Stranger)?;
-        let credential = self.keys.accepted(claim.role, claim.name, claim.secret).ok_or(Junk::Stranger)?;
+        let credential =
+            self.keys.accepted(claim.role, claim.limit, claim.name, claim.secret).ok_or(Junk::Stranger)?;
         let heard = TrustedHello::read(hello, &credential, self.ephemeral()).ok_or(Junk::Stranger)?;
         if heard.peer.session == self.session {
             return Err(Junk::Reflected);
@@ -397,7 +398,7 @@ impl Channels {
 
     /// The session and role under which peers know this port.
     pub(crate) fn me(&self) -> Sender {
-        Sender { session: self.session, role: self.keys.own().role() }
+        Sender::new(self.session, &self.keys.own())
     }
 
     /// The hello for a TCP connection. Its keys belong to the connection, so `index` only distinguishes a link from
@@ -410,7 +411,7 @@ impl Channels {
     /// Answers the hello on a TCP connection.
     pub(crate) fn greeted_by_stream(&mut self, now: Instant, hello: &[u8]) -> Result<Greeted, Junk> {
         let (heard, credential) = self.trust(hello)?;
-        let sender = Sender { session: heard.peer.session, role: credential.role() };
+        let sender = Sender::new(heard.peer.session, &credential);
         let clock = self.clock.map_or(0, |clock| clock.reading(now));
         let me = Introduction { index: 0, session: self.session, clock };
         let index = heard.peer.index;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_auth::{Credential, Role};
+use dkvs_auth::{Credential, DatabaseLimit, Role};
 use dkvs_proto::datagram::{DatagramKind, HEADER_LEN, Header, TAG_LEN};
 use tokio::time::Instant;
 
@@ -23,6 +23,13 @@ pub(crate) struct Sender {
     /// The random id that its process drew at startup.
     pub(crate) session: u64,
     pub(crate) role: Role,
+    pub(crate) limit: Option<DatabaseLimit>,
+}
+
+impl Sender {
+    pub(super) fn new(session: u64, credential: &Credential) -> Self {
+        Self { session, role: credential.role(), limit: credential.limit() }
+    }
 }
 
 /// *Seals*, or encrypts and authenticates, the datagrams to one address.
@@ -106,7 +113,7 @@ pub(super) fn directions(
     now: Instant,
 ) -> (Incoming, Outgoing) {
     let Introduction { index, session, clock } = peer;
-    let sender = Sender { session, role: credential.role() };
+    let sender = Sender::new(session, &credential);
     let credential = Arc::new(credential);
     let incoming = Incoming {
         from,

@@ -2,9 +2,12 @@
 //! In the hello, `secret` is the number of the cluster secret from which the caller's credential was derived.
 //!
 //! ```text
-//!   hello:  header | secret u16 | role u8 | name length u8 | name | Noise message 1
+//!   hello:  header | secret u16 | role u8 | length u8 | [limit u64] name | Noise message 1
 //!   answer: header | Noise message 2
 //! ```
+//! The length is that of limit and name. A credential's limit to some databases is marked in the role, so a server that
+//! knows no limits ignores the hello.
+//!
 //! This is Noise NNpsk0 (Perrin 2018), with the credential as the pre-shared key. Only its holder can make a valid
 //! hello, so a server rejects others before the costly Diffie-Hellman. Ephemeral keys on both sides give forward
 //! secrecy: a stolen credential does not decrypt recorded traffic.
@@ -12,7 +15,7 @@
 //! Both messages carry an [`Introduction`]. The answer is shorter than the hello, which rules out amplification
 //! attacks.
 
-use dkvs_auth::{CLIENT_NAME_LEN_MAX, Credential, KEY_LEN, Role};
+use dkvs_auth::{CLIENT_NAME_LEN_MAX, Credential, DatabaseLimit, KEY_LEN, Role};
 use dkvs_proto::datagram::{DatagramKind, HEADER_LEN, Header, TAG_LEN};
 use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::{CryptoResolver, DefaultResolver};
@@ -30,20 +33,24 @@ const INTRODUCTION_LEN: usize = 20;
 /// Bytes of each of the two Noise messages: a public key, and the sealed introduction.
 const MESSAGE_LEN: usize = 32 + INTRODUCTION_LEN + TAG_LEN;
 
-/// Bytes of a hello between its header and the name.
+/// Added to the role of a hello that has a limit.
+const HAS_LIMIT: u8 = 0x80;
+
+/// Bytes of a hello between its header and the limit or name.
 const CLAIM_LEN: usize = 4;
 
-/// Bytes of a hello before the name.
+/// Bytes of a hello before the limit or name.
 pub(crate) const CLAIM_END: usize = HEADER_LEN + CLAIM_LEN;
 
 /// Bytes of an answer.
 pub(crate) const ANSWER_LEN: usize = HEADER_LEN + MESSAGE_LEN;
 
-/// Bytes of a hello without its name.
+/// Bytes of a hello without its limit and name.
 pub(crate) const HELLO_LEN_MIN: usize = HEADER_LEN + CLAIM_LEN + MESSAGE_LEN;
 
 const _: () = assert!(ANSWER_LEN <= HELLO_LEN_MIN, "an answer must not be longer than its hello");
-const _: () = assert!(CLIENT_NAME_LEN_MAX <= u8::MAX as usize, "the length of a name must fit its field");
+const _: () =
+    assert!(DatabaseLimit::LEN + CLIENT_NAME_LEN_MAX <= u8::MAX as usize, "the length must fit its field");
 
 /// Random bytes for one side's ephemeral key. They must never be reused.
 pub(crate) struct Ephemeral {
@@ -96,8 +103,9 @@ impl Hello {
     pub(crate) fn new(credential: &Credential, me: Introduction, ephemeral: Ephemeral) -> Self {
         let mut datagram = Header::handshake(DatagramKind::Hello, 0).to_bytes().to_vec();
         datagram.extend(credential.secret().to_be_bytes());
-        datagram.push(credential.role() as u8);
-        datagram.push(u8::try_from(credential.name().len()).expect("names are short"));
+        datagram.push(credential.role() as u8 | credential.limit().map_or(0, |_| HAS_LIMIT));
+        datagram.push(u8::try_from(limit_and_name_len(credential)).expect("names are short"));
+        datagram.extend(credential.limit().into_iter().flat_map(DatabaseLimit::to_bytes));
         datagram.extend(credential.name().as_bytes());
         let mut noise = noise(credential, &datagram, ephemeral, true);
         let message =
@@ -124,6 +132,7 @@ impl Hello {
 pub(crate) struct Claim<'a> {
     pub(crate) secret: u16,
     pub(crate) role: Role,
+    pub(crate) limit: Option<DatabaseLimit>,
     pub(crate) name: &'a str,
 }
 
@@ -135,9 +144,21 @@ impl<'a> Claim<'a> {
 
     /// Reads the cleartext part of a hello. `None` if it is malformed.
     pub(crate) fn read(hello: &'a [u8]) -> Option<Self> {
-        let (&[high, low, role, name_len], rest) = hello.get(HEADER_LEN..)?.split_first_chunk()?;
-        let name = std::str::from_utf8(rest.get(..name_len.into())?).ok()?;
-        Some(Self { secret: u16::from_be_bytes([high, low]), role: Role::from_byte(role)?, name })
+        let (&[high, low, role, len], rest) = hello.get(HEADER_LEN..)?.split_first_chunk()?;
+        let rest = rest.get(..len.into())?;
+        let (limit, name) = if role & HAS_LIMIT == 0 {
+            (None, rest)
+        } else {
+            let (limit, name) = rest.split_first_chunk()?;
+            (Some(DatabaseLimit::from_bytes(*limit)?), name)
+        };
+        let role = Role::from_byte(role & !HAS_LIMIT)?;
+        Some(Self {
+            secret: u16::from_be_bytes([high, low]),
+            role,
+            limit,
+            name: std::str::from_utf8(name).ok()?,
+        })
     }
 }
 
@@ -152,7 +173,7 @@ impl TrustedHello {
     /// Authenticates a hello. `None` unless the holder of `credential` made it.
     pub(crate) fn read(hello: &[u8], credential: &Credential, ephemeral: Ephemeral) -> Option<Self> {
         let (claim, message) = hello.split_at_checked(hello.len().checked_sub(MESSAGE_LEN)?)?;
-        if claim.len() != HEADER_LEN + CLAIM_LEN + credential.name().len() {
+        if claim.len() != HEADER_LEN + CLAIM_LEN + limit_and_name_len(credential) {
             return None;
         }
         let mut noise = noise(credential, claim, ephemeral, false);
@@ -167,6 +188,10 @@ impl TrustedHello {
         let (open, seal) = split(&mut self.noise);
         Some((datagram, ChannelKeys { seal, open }))
     }
+}
+
+fn limit_and_name_len(credential: &Credential) -> usize {
+    credential.limit().map_or(0, |_| DatabaseLimit::LEN) + credential.name().len()
 }
 
 fn noise(credential: &Credential, claim: &[u8], ephemeral: Ephemeral, begins: bool) -> HandshakeState {

@@ -243,7 +243,7 @@ async fn only_the_holder_of_a_valid_credential_is_answered() {
     }
     let mut client = Port::client(1, 7);
     let mut hello = client.hello(&server);
-    assert_eq!(Claim::read(&hello), Some(Claim { secret: 1, role: Role::Write, name: "shop" }));
+    assert_eq!(Claim::read(&hello), Some(Claim { secret: 1, role: Role::Write, limit: None, name: "shop" }));
     hello[HEADER_LEN + 2] = Role::Admin as u8;
     assert_eq!(server.answer(client.address, &hello), Err(Junk::Stranger), "it claims another role");
     let revoked = Keys::server(secrets(), BTreeSet::from(["shop".into()]));
@@ -500,4 +500,22 @@ async fn callers_that_have_a_channel_get_few_handshakes_and_keep_no_other_out() 
     assert!(is_answered(&mut Port::client(3, 4)), "a restarted caller");
     tokio::time::advance(SECOND).await;
     assert!(is_answered(&mut impatient));
+}
+
+#[test]
+fn a_hello_has_its_limit_where_older_servers_find_no_role() {
+    let limit = "1,2".parse().unwrap();
+    let credential = secrets().limited_credential(Role::Write, "shop", limit).unwrap();
+    let ephemeral = || Ephemeral { bytes: [3; KEY_LEN].into(), is_simulated: false };
+    let hello = Hello::new(&credential, Introduction { index: 1, session: 2, clock: 0 }, ephemeral());
+    let hello = hello.datagram();
+    assert!(hello[HEADER_LEN..].starts_with(b"\0\x01\x82\x0c\0\0\0\0\0\0\0\x06shop"));
+    assert_eq!(Role::from_byte(hello[HEADER_LEN + 2]), None);
+    assert_eq!(
+        Claim::read(hello),
+        Some(Claim { secret: 1, role: Role::Write, limit: Some(limit), name: "shop" })
+    );
+    assert!(TrustedHello::read(hello, &credential, ephemeral()).is_some());
+    let wider = secrets().limited_credential(Role::Write, "shop", "1,2,3".parse().unwrap()).unwrap();
+    assert!(TrustedHello::read(hello, &wider, ephemeral()).is_none());
 }

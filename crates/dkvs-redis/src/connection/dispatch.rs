@@ -59,7 +59,7 @@ impl Connection {
                 return self.reject(Some(spec), failure).await;
             }
         }
-        if let Err(failure) = spec.check(&self.session).and_then(|()| self.choose_tracking(spec)) {
+        if let Err(failure) = self.admit(spec, &arguments).and_then(|()| self.choose_tracking(spec)) {
             return self.reject(Some(spec), failure).await;
         }
         self.session.client.about().command = spec.name;
@@ -89,6 +89,13 @@ impl Connection {
                 self.execute(spec, arguments).await
             }
         }
+    }
+
+    /// Checks that the client may run a command.
+    fn admit(&self, spec: &Spec, arguments: &[Bytes]) -> Result<(), Failure> {
+        spec.check(&self.session)?;
+        let Some(allowed) = self.session.caller.allowed() else { return Ok(()) };
+        allowed.check(spec, self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db), arguments)
     }
 
     /// Queues a command for `EXEC`, unless its database `db` would refuse it.
@@ -146,14 +153,20 @@ impl Connection {
 
     /// The keys of database `db`.
     pub(super) async fn keyspace(&mut self, db: u8) -> Result<Keyspace, Failure> {
-        if let Some(keyspace) = self.known_keyspace(db) {
-            return Ok(keyspace);
-        }
-        let numbering = match self.numbering.take() {
-            Some(failed) => failed,
-            None => Box::pin(self.session.front_end().databases.await_numbering()).await,
+        let keyspace = if let Some(keyspace) = self.known_keyspace(db) {
+            keyspace
+        } else {
+            let numbering = match self.numbering.take() {
+                Some(failed) => failed,
+                None => Box::pin(self.session.front_end().databases.await_numbering()).await,
+            };
+            keyspace_in(self.numbering.insert(numbering).clone()?, db)?
         };
-        keyspace_in(self.numbering.insert(numbering).clone()?, db)
+        // The numbering may have changed since a queued command was admitted.
+        if let Some(allowed) = self.session.caller.allowed() {
+            allowed.check_keys(keyspace)?;
+        }
+        Ok(keyspace)
     }
 
     /// Like [`Self::keyspace`], but `None` if that would wait or fail.

@@ -15,6 +15,7 @@ use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
 use crate::lock;
 use crate::metrics::Metrics;
+use crate::session::Allowed;
 
 /// One connection's subscriptions, which end when this is dropped.
 pub(crate) struct Subscriber {
@@ -112,14 +113,17 @@ impl Subscriber {
         }
     }
 
-    /// Takes the oldest message.
-    pub(crate) fn pop(&self) -> Option<Reply> {
+    /// Takes the oldest message. It is dropped if it is an event of a database that the client may not see.
+    pub(crate) fn pop(&self, allowed: Option<Allowed>) -> Option<Reply> {
         let mut waiting = lock(&self.mailbox.waiting);
         let (delivery, pattern) = waiting.messages.pop_front()?;
         let message @ Published { topic, payload } = &delivery.message;
         waiting.len -= message_len(message);
         if waiting.len == 0 {
             waiting.messages.shrink_to(4);
+        }
+        if allowed.is_some_and(|allowed| !allowed.has_channel(&topic.name)) {
+            return None;
         }
         let word = match pattern {
             Some(_) => "pmessage",

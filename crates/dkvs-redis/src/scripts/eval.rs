@@ -45,6 +45,7 @@ pub(crate) async fn parse_eval(
         arguments: rest.to_vec(),
         version: session.version,
         role: session.caller.role,
+        allowed: session.caller.allowed(),
         db,
         flush_right: session.caller.flush_right(true),
         seed: machine::random(),

@@ -183,6 +183,9 @@ impl<'a, 'p> Host<'a, 'p> {
 
     /// Buffers a message until the commit. So the reply can count only the subscribers of this front end.
     fn publish(&mut self, words: &[Bytes]) -> Answer {
+        if let Some(allowed) = self.invocation.allowed {
+            allowed.check_channels(&words[1..2])?;
+        }
         let message = pubsub::message(words)?;
         self.messages_len += message_len(&message);
         let len_max = self.copy.procedure_limits.messages_len_max;

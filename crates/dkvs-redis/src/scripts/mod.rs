@@ -37,7 +37,7 @@ use self::host::Host;
 use self::reach::{Abort, Reach};
 use crate::lock;
 use crate::pubsub::Subscriptions;
-use crate::session::FlushRight;
+use crate::session::{Allowed, FlushRight};
 
 /// One `EVAL`, with what it needs of its caller.
 pub(crate) struct Invocation {
@@ -47,6 +47,7 @@ pub(crate) struct Invocation {
     pub(crate) is_read_only: bool,
     pub(crate) version: Version,
     pub(crate) role: Option<Role>,
+    pub(crate) allowed: Option<Allowed>,
     pub(crate) db: u8,
     pub(crate) flush_right: FlushRight,
     /// The random seed. Each attempt draws the same numbers, so that it needs the pages that were fetched for the

@@ -4,15 +4,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dkvs::{Context, Edited};
-use dkvs_auth::Role;
+use dkvs_auth::{DatabaseLimit, Role};
 use dkvs_commands::{Command, Reply};
-use dkvs_core::keyspace::RegisterName;
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::numbering::Numbering;
 use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
 
+use super::Allowed;
 use super::recent_writes::RecentWrites;
 use crate::front_end::FrontEnd;
 use crate::keyspace::quorum::{Fetched, Returns, UpdateAction, Updated};
@@ -37,6 +38,8 @@ pub(crate) struct Caller {
     pub(crate) client_id: u64,
     /// The role of the client's credential. `None` until it authenticates.
     pub(crate) role: Option<Role>,
+    /// The databases of the client's credential. `None` for all.
+    pub(crate) limit: Option<DatabaseLimit>,
     /// The selected database.
     pub(crate) db: u8,
     pub(crate) quorum_choice: Chosen,
@@ -53,6 +56,7 @@ impl Caller {
             front_end,
             client_id,
             role: None,
+            limit: None,
             db: 0,
             quorum_choice: Chosen::default(),
             is_in_exec: false,
@@ -65,6 +69,16 @@ impl Caller {
     /// end needs no credentials.
     pub(crate) fn may_write(&self) -> bool {
         self.role.is_none_or(|role| role >= Role::Write)
+    }
+
+    /// What the client may reach, if its credential is limited to some databases.
+    pub(crate) fn allowed(&self) -> Option<Allowed> {
+        self.limit.map(|limit| Allowed { limit, numbering: self.front_end.databases.numbering() })
+    }
+
+    /// Whether the client may learn of these keys.
+    pub(crate) fn may_see(&self, keyspace: Keyspace) -> bool {
+        self.allowed().is_none_or(|allowed| allowed.has_keys(keyspace))
     }
 
     /// The cluster's time, in Unix milliseconds.
@@ -147,9 +161,13 @@ impl Caller {
             .is_some_and(|keyspace| self.front_end.config.eviction.covers(keyspace, numbering))
     }
 
-    /// The register of the selected database, if that is a bundle.
+    /// The register of the selected database, if that is a bundle which the client may see.
     pub(crate) fn shared_register(&self) -> Option<RegisterName> {
-        self.front_end.databases.keyspace(self.db)?.shared_register()
+        self.front_end
+            .databases
+            .keyspace(self.db)
+            .filter(|keyspace| self.may_see(*keyspace))?
+            .shared_register()
     }
 
     /// Whether the client may delete all keys of a bundle, or else of any database. An upgrade alone must not make a

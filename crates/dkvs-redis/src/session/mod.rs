@@ -1,5 +1,6 @@
 //! The state of a connection, as its commands see it.
 
+mod allowed;
 mod caller;
 mod recent_writes;
 mod tracker;
@@ -10,6 +11,7 @@ use dkvs_core::keyspace::RegisterName;
 use dkvs_resp::Version;
 use dkvs_transaction::jobs::Watched;
 
+pub(crate) use self::allowed::Allowed;
 pub(crate) use self::caller::{Caller, FlushRight};
 pub(crate) use self::recent_writes::RecentWrites;
 pub(crate) use self::tracker::{Tracker, TrackingMode};

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_auth::Role;
+use dkvs_auth::{DatabaseLimit, Role};
 use dkvs_metrics::{Budget, Level};
 use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, IS_EXECUTING, Kind};
 use dkvs_proto::message::{Answer, Request};
@@ -63,6 +63,8 @@ pub struct Arrived {
     pub from: SocketAddr,
     /// The rights of the sender. The service checks them.
     pub role: Role,
+    /// The databases that the sender may use, or `None` for all. The service checks them too.
+    pub limit: Option<DatabaseLimit>,
     /// The request.
     pub request: Request,
     /// The request's lease, which held when the request arrived. Check it again before changing data.
@@ -332,7 +334,7 @@ impl Serving {
 
     /// Hands a request to the service, unless it is expired, a duplicate or over budget.
     fn take<V: Service>(self: &Rc<Self>, now: Instant, taken: Taken, mut caller: Caller, service: &Rc<V>) {
-        let Taken { from, sender: Sender { session, role }, id, expires, request, len } = taken;
+        let Taken { from, sender: Sender { session, role, limit }, id, expires, request, len } = taken;
         // A local link never repeats a request, so its answers need not be kept.
         let is_at_most_once = !request.is_idempotent() && !caller.is_local();
         // Only requests that may wait are deduplicated. A retransmission of any other is simply executed again.
@@ -398,7 +400,7 @@ impl Serving {
         let server: Rc<dyn Answering> = self.clone();
         let reply =
             Responder { server, caller: Some(caller), session, id, is_tracked, is_at_most_once, permit };
-        let arrived = Arrived { from, role, request, lease };
+        let arrived = Arrived { from, role, limit, request, lease };
         if waits {
             self.queue.borrow_mut().push((arrived, reply));
         } else {

@@ -46,6 +46,7 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     session.version = Version::Two;
     session.replies = Replies::On;
     session.caller.role = None;
+    session.caller.limit = None;
     session.caller.quorum_choice = Chosen::default();
     session.caller.db = 0;
     session.watch = None;
@@ -83,7 +84,7 @@ pub(crate) fn auth(session: &mut Session, arguments: &[Bytes]) -> Answer {
     }
 }
 
-/// Verifies a credential and adopts its role. Without a cluster key, the default user may give any password, as in a
+/// Verifies a credential and adopts its rights. Without a cluster key, the default user may give any password, as in a
 /// fresh Redis.
 fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(), Failure> {
     let credentials = &session.front_end().config.credentials;
@@ -103,6 +104,7 @@ fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(
         ));
     }
     session.caller.role = Some(credential.role());
+    session.caller.limit = credential.limit();
     session.client.about().credential = Some(credential);
     Ok(())
 }
@@ -250,11 +252,13 @@ pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
 /// An admin sees all connections. Any other client sees those with its own credential, which is how job queues find
 /// their workers. The secret is not compared, so an application's connections still see each other while the cluster
 /// key is rotated.
-fn visible_clients(session: &Session) -> Vec<Arc<Client>> {
+pub(super) fn visible_clients(session: &Session) -> Vec<Arc<Client>> {
     let mut clients = session.front_end().clients.all();
     let own = session.client.about().credential.clone();
     if let Some(own) = own.filter(|own| own.role() < Role::Admin) {
-        let is_own = |other: &Credential| other.name() == own.name() && other.role() == own.role();
+        let is_own = |other: &Credential| {
+            other.name() == own.name() && other.role() == own.role() && other.limit() == own.limit()
+        };
         clients.retain(|client| client.about().credential.as_ref().is_some_and(is_own));
     }
     clients

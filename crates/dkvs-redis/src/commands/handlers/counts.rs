@@ -52,7 +52,9 @@ pub(super) async fn estimate_all(caller: &Caller) -> Vec<(u8, u64)> {
     let front_end = &caller.front_end;
     let numbering = front_end.databases.numbering();
     let is_shown = |db: u8| REDIS_DATABASES.contains(&db) || db == caller.db;
-    let databases = Vec::from_iter(numbering.databases().filter(|(db, _)| is_shown(*db)));
+    let databases = Vec::from_iter(
+        numbering.databases().filter(|(db, keyspace)| is_shown(*db) && caller.may_see(*keyspace)),
+    );
     let has_quorum_keys = databases.iter().any(|(_, keyspace)| *keyspace == Keyspace::Quorum);
     let quorum_keys = async { if has_quorum_keys { quorum_keys(caller).await } else { 0 } };
     let (quorum_keys, ()) = tokio::join!(quorum_keys, update_registers(caller));

@@ -75,7 +75,11 @@ pub(crate) fn channels(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
         return Err(too_many("PUBSUB", &arguments[1]));
     }
     let names = names(caller.front_end.clone(), kind(&arguments[1]), arguments.get(2).cloned());
-    start(async { Ok(Reply::Array(names.await?.into_iter().map(Reply::Bulk).collect())) })
+    let allowed = caller.allowed();
+    let is_allowed = move |name: &Bytes| allowed.is_none_or(|allowed| allowed.has_channel(name));
+    start(
+        async move { Ok(Reply::Array(names.await?.into_iter().filter(is_allowed).map(Reply::Bulk).collect())) },
+    )
 }
 
 /// `PUBSUB NUMPAT`

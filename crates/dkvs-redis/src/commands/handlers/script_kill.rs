@@ -45,6 +45,7 @@ fn stored_db(caller: &Caller) -> u8 {
 async fn find_and_kill(caller: &Caller) -> Answer {
     let front_end = &caller.front_end;
     let (mut steps, unasked) = find(front_end).await;
+    steps.retain(|(_, step)| caller.may_see(Keyspace::stored(step.db)));
     if !steps.iter().any(|(_, step)| step.is_script()) {
         let numbering = caller.front_end.databases.numbering();
         return Err(not_busy(steps.first().map(|(_, step)| numbering.number_of_stored(step.db)), unasked));

@@ -7,6 +7,7 @@ use dkvs_commands::{integer, is};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 
+use super::connection::visible_clients;
 use crate::clients::Client;
 use crate::commands::spec::Answer;
 use crate::session::{Session, Tracker, TrackingMode};
@@ -135,10 +136,12 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
 }
 
 /// Finds the target of `REDIRECT`. Each front end counts its ids from a random number, so an id from another server
-/// does not match a local client.
+/// does not match a local client. A client with a limit cannot send invalidations to the connections of others.
 fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
     let id = integer(id).ok_or(Failure::NO_INTEGER)?;
     let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));
+    let is_visible = |client: &Arc<Client>| visible_clients(session).iter().any(|it| it.id == client.id);
+    let client = client.filter(|client| session.caller.limit.is_none() || is_visible(client));
     client.ok_or(Failure::fixed("ERR The client ID you want redirect to does not exist"))
 }
 

@@ -1,0 +1,85 @@
+//! Authorization of a credential that is limited to some databases: the keys that each request touches.
+
+use dkvs_auth::DatabaseLimit;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::Numbering;
+use dkvs_proto::message::admin::{AboutView, AdminRequest};
+use dkvs_proto::message::client::{ClientRequest, List, Listed, Token};
+use dkvs_proto::message::run::RunNames;
+use dkvs_proto::message::watch::Interest;
+use dkvs_proto::message::{Refusal, Request};
+
+/// Checks that a request touches only keys within the limit. A batch is refused as a whole.
+pub(super) fn confine(limit: DatabaseLimit, numbering: Numbering, request: &Request) -> Result<(), Refusal> {
+    let keys = |keyspace| {
+        let is_allowed = limit.allows(keyspace, numbering);
+        if is_allowed { Ok(()) } else { Err(Refusal::Invalid(limit.refusal_of(keyspace, numbering))) }
+    };
+    let beyond = || Err(Refusal::Invalid(limit.refusal("requests about all databases")));
+    let register = |name: &[u8]| name.first().map_or_else(beyond, |db| keys(Keyspace::stored(*db)));
+    let request = match request {
+        Request::Client(request) => request,
+        Request::Admin(AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring)) => return Ok(()),
+        Request::Admin(AdminRequest::Scan { .. }) => return keys(Keyspace::Quorum),
+        Request::Admin(_) | Request::Replica(_) => return beyond(),
+    };
+    match request {
+        ClientRequest::Put(_)
+        | ClientRequest::ScopedPut(..)
+        | ClientRequest::Get(_)
+        | ClientRequest::ScopedGet(..)
+        | ClientRequest::Edit(_)
+        | ClientRequest::Read(_)
+        | ClientRequest::ReadMany(_)
+        | ClientRequest::ReadRange(_)
+        | ClientRequest::List(_)
+        | ClientRequest::ListItems(_)
+        | ClientRequest::CheckContext { .. } => keys(Keyspace::Quorum),
+
+        ClientRequest::ListRegisters { db, .. } => keys(Keyspace::stored(*db)),
+        ClientRequest::ReadRegisters(read) => read.names.iter().try_for_each(|name| register(name)),
+        ClientRequest::Propose(propose) => propose.orders.iter().try_for_each(|order| register(&order.name)),
+        ClientRequest::ReadPages(read) => register(&read.name),
+        ClientRequest::WritePages(write) | ClientRequest::WritePagesFor(write, _) => register(&write.name),
+
+        ClientRequest::ReadRun(read) => match read.names {
+            RunNames::Keys | RunNames::Items => keys(Keyspace::Quorum),
+            RunNames::Registers(db) => keys(Keyspace::stored(db)),
+        },
+        ClientRequest::WriteRun(run) if run.are_registers => {
+            run.writes.iter().try_for_each(|write| register(&write.key))
+        }
+        ClientRequest::WriteRun(_) => keys(Keyspace::Quorum),
+        ClientRequest::Watch(watch) => watch.add.iter().try_for_each(|(_, interest)| match interest {
+            Interest::Key(_) => keys(Keyspace::Quorum),
+            Interest::Register { name, .. } => register(name),
+        }),
+
+        // These name no database. A client that gets no outcomes so far waits for its whole batch.
+        ClientRequest::OutcomesSoFar(_)
+        | ClientRequest::LargestCollections
+        | ClientRequest::Barrier(_)
+        | ClientRequest::FrontEnd(_) => beyond(),
+    }
+}
+
+/// Reads a page of the registers of `db` whose cursor names no other database's key. A listing passes such keys on its
+/// way, and may end at one. `listed` finds the list in a page.
+pub(super) async fn page_within<Page, Error>(
+    db: u8,
+    mut list: List,
+    listed: fn(&mut Page) -> &mut Listed,
+    read: impl AsyncFn(List) -> Result<Page, Error>,
+) -> Result<Page, Error> {
+    loop {
+        let mut page = read(list.clone()).await?;
+        let Listed { keys, reached } = listed(&mut page);
+        let is_foreign = |Token(name): &mut Token| name.first().is_some_and(|first| *first != db);
+        let Some(Token(foreign)) = reached.take_if(is_foreign) else { return Ok(page) };
+        if let Some(last) = keys.last() {
+            *reached = Some(Token(last.key.clone()));
+            return Ok(page);
+        }
+        list.after = foreign;
+    }
+}

@@ -1,0 +1,114 @@
+//! What a client may reach whose credential is limited to some databases.
+//!
+//! Such a client is never an admin, so the commands about the whole server are out of its reach already. Channels
+//! belong to no database, except those of keyspace events.
+
+use bytes::Bytes;
+use dkvs_auth::DatabaseLimit;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::{self, Numbering};
+use dkvs_proto::message::front_end::TopicKind;
+use dkvs_transaction::failure::{Failure, FailureKind};
+
+use crate::commands::spec::{Execution, Handler, Spec};
+use crate::keyspace::databases;
+
+/// The channels of keyspace events begin with one of these, and go on with their database.
+const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
+
+/// A credential's limit, in the cluster's present numbering.
+#[derive(Clone, Copy)]
+pub(crate) struct Allowed {
+    pub(super) limit: DatabaseLimit,
+    pub(super) numbering: Numbering,
+}
+
+impl Allowed {
+    /// Checks a command that arrives while database `db` is selected.
+    pub(crate) fn check(self, spec: &Spec, db: u8, arguments: &[Bytes]) -> Result<(), Failure> {
+        match spec.run {
+            Execution::Keys(_, Handler::Own(_)) => self.check_own(spec, arguments),
+            Execution::Keys(..) | Execution::Script | Execution::Watch => self.check_number(db),
+            Execution::Subscribe(TopicKind::Channel | TopicKind::Shard) => {
+                self.check_channels(&arguments[1..])
+            }
+            Execution::Session(_) if spec.name == "select" => {
+                // A wrong number gets the command's own error.
+                databases::parse(&arguments[1]).map_or(Ok(()), |db| self.check_number(db))
+            }
+            Execution::Session(_) if spec.name == "script|flush" => Err(self.beyond(spec)),
+            // A pattern may match any channel, so its messages are filtered when they are delivered.
+            Execution::Subscribe(TopicKind::Pattern)
+            | Execution::Unsubscribe(_)
+            | Execution::Session(_)
+            | Execution::Commands(_)
+            | Execution::Subcommand
+            | Execution::Multi
+            | Execution::Exec
+            | Execution::Discard => Ok(()),
+        }
+    }
+
+    /// Checks a command that ignores the selected database. One that is not listed here is refused.
+    fn check_own(self, spec: &Spec, arguments: &[Bytes]) -> Result<(), Failure> {
+        match spec.name {
+            "dkvs.get" | "dkvs.put" | "dkvs.del" => self.check_keys(Keyspace::Quorum),
+            "publish" | "spublish" => self.check_channels(&arguments[1..2]),
+            "pubsub|numsub" | "pubsub|shardnumsub" => self.check_channels(&arguments[2..]),
+            // These leave out the other databases by themselves.
+            "info" | "script|kill" | "pubsub|channels" | "pubsub|shardchannels" => Ok(()),
+            "wait" | "script|load" | "pubsub|numpat" => Ok(()),
+            _ => Err(self.beyond(spec)),
+        }
+    }
+
+    pub(crate) fn has_keys(self, keyspace: Keyspace) -> bool {
+        self.limit.allows(keyspace, self.numbering)
+    }
+
+    pub(crate) fn check_keys(self, keyspace: Keyspace) -> Result<(), Failure> {
+        if self.has_keys(keyspace) {
+            Ok(())
+        } else {
+            Err(denied(&self.limit.refusal_of(keyspace, self.numbering)))
+        }
+    }
+
+    /// Whether the client may use a channel. One that only looks like those of keyspace events is refused too, because
+    /// it matches the patterns of their subscribers.
+    pub(crate) fn has_channel(self, name: &[u8]) -> bool {
+        let Some(rest) = EVENT_PREFIXES.iter().find_map(|prefix| name.strip_prefix(*prefix)) else {
+            return true;
+        };
+        let (digits, rest) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+        let db = str::from_utf8(digits).ok().and_then(|digits| numbering::parse(digits).ok());
+        rest.starts_with(b"__:") && db.is_some_and(|db| self.limit.allows_number(db, self.numbering))
+    }
+
+    pub(crate) fn check_channels(self, names: &[Bytes]) -> Result<(), Failure> {
+        if names.iter().all(|name| self.has_channel(name)) {
+            return Ok(());
+        }
+        Err(denied(&self.limit.refusal("the keyspace events of other databases")))
+    }
+
+    fn check_number(self, db: u8) -> Result<(), Failure> {
+        if self.limit.allows_number(db, self.numbering) {
+            return Ok(());
+        }
+        Err(denied(&format!(
+            "this credential is limited to --db {}, which does not cover database {db}: SELECT one of its own, or end \
+             the URL with that number",
+            self.limit
+        )))
+    }
+
+    fn beyond(self, spec: &Spec) -> Failure {
+        let name = spec.name.to_uppercase().replace('|', " ");
+        denied(&self.limit.refusal(format_args!("{name}, a command for all databases")))
+    }
+}
+
+fn denied(reason: &str) -> Failure {
+    Failure::new(FailureKind::Invalid, format!("NOPERM {reason}"))
+}
