@@ -139,6 +139,8 @@ mod releases {
 
 mod security {
     mod credentials_tier1;
+    mod teams_redis_tier1;
+    mod teams_tier1;
 }
 
 mod watches {

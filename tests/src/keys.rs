@@ -18,6 +18,16 @@ pub fn credential(role: Role) -> String {
     secrets().credential(role, &role.to_string()).line().to_string()
 }
 
+/// The line of a writer's credential that is limited to some databases, such as `1,2`.
+///
+/// # Panics
+/// When these are no databases.
+#[must_use]
+pub fn limited(databases: &str) -> String {
+    let credential = secrets().limited_credential(Role::Write, "team", databases.parse().expect("databases"));
+    credential.expect("a writer can be limited").line().to_string()
+}
+
 /// Writes `cluster.key`, which only its owner may read.
 ///
 /// # Panics

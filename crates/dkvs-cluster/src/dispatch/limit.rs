@@ -1,10 +1,15 @@
 //! Authorization of a credential that is limited to some databases: the keys that each request touches.
+//!
+//! All registers share the caches of pages, which know a page by its id alone. So such a caller may not write pages,
+//! whose ids it would choose, and gets only those that its register has on the disk.
 
 use dkvs_auth::DatabaseLimit;
+use dkvs_commands::Command;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering::Numbering;
 use dkvs_proto::message::admin::{AboutView, AdminRequest};
 use dkvs_proto::message::client::{ClientRequest, List, Listed, Token};
+use dkvs_proto::message::register::Action;
 use dkvs_proto::message::run::RunNames;
 use dkvs_proto::message::watch::Interest;
 use dkvs_proto::message::{Refusal, Request};
@@ -16,6 +21,7 @@ pub(super) fn confine(limit: DatabaseLimit, numbering: Numbering, request: &Requ
         if is_allowed { Ok(()) } else { Err(Refusal::Invalid(limit.refusal_of(keyspace, numbering))) }
     };
     let beyond = || Err(Refusal::Invalid(limit.refusal("requests about all databases")));
+    let no_pages = || Err(Refusal::Invalid(limit.refusal("uploads, as of a collection above 1 MiB")));
     let register = |name: &[u8]| name.first().map_or_else(beyond, |db| keys(Keyspace::stored(*db)));
     let request = match request {
         Request::Client(request) => request,
@@ -38,9 +44,12 @@ pub(super) fn confine(limit: DatabaseLimit, numbering: Numbering, request: &Requ
 
         ClientRequest::ListRegisters { db, .. } => keys(Keyspace::stored(*db)),
         ClientRequest::ReadRegisters(read) => read.names.iter().try_for_each(|name| register(name)),
+        ClientRequest::Propose(propose) if propose.orders.iter().any(|order| has_pages(&order.action)) => {
+            no_pages()
+        }
         ClientRequest::Propose(propose) => propose.orders.iter().try_for_each(|order| register(&order.name)),
         ClientRequest::ReadPages(read) => register(&read.name),
-        ClientRequest::WritePages(write) | ClientRequest::WritePagesFor(write, _) => register(&write.name),
+        ClientRequest::WritePages(_) | ClientRequest::WritePagesFor(..) => no_pages(),
 
         ClientRequest::ReadRun(read) => match read.names {
             RunNames::Keys | RunNames::Items => keys(Keyspace::Quorum),
@@ -60,6 +69,23 @@ pub(super) fn confine(limit: DatabaseLimit, numbering: Numbering, request: &Requ
         | ClientRequest::LargestCollections
         | ClientRequest::Barrier(_)
         | ClientRequest::FrontEnd(_) => beyond(),
+    }
+}
+
+/// Whether an action stores pages that its client has made.
+fn has_pages(action: &Action) -> bool {
+    match action {
+        Action::Change { command, .. }
+        | Action::Commit { command, .. }
+        | Action::CommitFor { command, .. } => {
+            matches!(Command::decode(command), Ok(Command::Graft(_)))
+        }
+        Action::Read(_)
+        | Action::Reserve { .. }
+        | Action::ReserveStored { .. }
+        | Action::ReserveLong { .. }
+        | Action::Release(_)
+        | Action::Settle => false,
     }
 }
 

@@ -202,7 +202,7 @@ impl Dispatcher {
             }
             ClientRequest::ListRegisters { list, db } => self.list_registers(list, db, is_limited, reply),
             ClientRequest::ReadRegisters(read) => self.read_registers(read, reply),
-            ClientRequest::ReadPages(read) => self.read_pages(read, reply),
+            ClientRequest::ReadPages(read) => self.read_pages(read, is_limited, reply),
             ClientRequest::WritePages(write) => self.write_pages(write, Effect::Put, reply),
             ClientRequest::WritePagesFor(write, effect) => self.write_pages(write, effect, reply),
             ClientRequest::LargestCollections => self.largest_collections(reply),

@@ -131,9 +131,17 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn read_pages(&self, read: ReadPages, reply: ClientReply) {
+    pub(super) fn read_pages(&self, read: ReadPages, is_limited: bool, reply: ClientReply) {
         let registers = self.registers.clone();
-        self.answer_client(reply, async move { registers.read_pages(read).await.map(ClientAnswer::Pages) });
+        let owners = self.owners.clone();
+        self.answer_client(reply, async move {
+            let name = read.name.clone();
+            let mut pages = registers.read_pages(read).await?;
+            if is_limited {
+                pages = owners.replica.keep_own_pages(&name, pages).await.map_err(ReplicaError::refusal)?;
+            }
+            Ok(ClientAnswer::Pages(pages))
+        });
     }
 
     pub(super) fn write_pages(&self, write: WritePages, effect: Effect, reply: ClientReply) {

@@ -121,6 +121,23 @@ impl Replica {
         Ok(pages)
     }
 
+    /// Keeps those of these pages that the register has. The cache finds a page by its id alone, so a read may return
+    /// another register's.
+    pub async fn keep_own_pages(&self, name: &[u8], pages: Vec<Page>) -> Result<Vec<Page>, ReplicaError> {
+        self.pages_committed().await?;
+        let keys = PageKeys::of(name);
+        let reading = self.read(move |contents| {
+            let mut own = Vec::new();
+            for page in pages {
+                if matches!(keys.read(contents, page.id())?, Ok(Some(_))) {
+                    own.push(page);
+                }
+            }
+            Ok(own)
+        });
+        Ok(reading.await?)
+    }
+
     async fn page_permit(&self, work: usize) -> PagePermit {
         let permits = self.state.borrow().registers.pages.permits.clone();
         permits.take(work).await
