@@ -8,6 +8,7 @@ use std::process::Command;
 use dkvs::{Bytes, Client, ClientConfig, EndpointConfig, Keys, Partition, ServerIndex};
 use dkvs_auth::Role;
 use dkvs_commands::{Command as RegisterCommand, Reply};
+use dkvs_core::causal::record::OpId;
 use dkvs_core::register::name_of;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List};
@@ -182,13 +183,13 @@ async fn each_request_is_checked_by_the_keys_that_it_touches() {
     let read_run =
         |names| ClientRequest::ReadRun(ReadRun { list: list_all(&team), names, wanted: RunPart::Values });
     let write_run = |are_registers, key: &Bytes| {
-        let op = dkvs_core::causal::record::OpId { client: 1, sequence: 1 };
+        let op = OpId { client: 1, sequence: 1 };
         let writes = vec![RunWrite { key: key.clone(), op, value: None }];
         ClientRequest::WriteRun(WriteRun {
             ring,
             owner: OWNER,
             are_registers,
-            durability: Durability::Disk,
+            durability: Durability::Memory,
             writes,
         })
     };
@@ -275,7 +276,7 @@ async fn the_id_of_a_page_reaches_no_other_database() {
     let answer = ask(&owner, propose(&owner, &[&name])).await;
     let Ok(ClientAnswer::Proposed(outcomes)) = &answer else { panic!("{answer:?}") };
     let [Outcome::Done { reply, .. }] = &outcomes[..] else { panic!("{outcomes:?}") };
-    let Ok(Reply::Timed { value, .. }) = Reply::decode(reply) else { panic!("{reply:?}") };
+    let Some(Reply::Timed(value, _)) = Reply::decode(reply) else { panic!("{reply:?}") };
     let root = Descriptor::root_of(value.as_ref()).unwrap();
 
     let read = |name| {

@@ -78,7 +78,7 @@ fn has_pages(action: &Action) -> bool {
         Action::Change { command, .. }
         | Action::Commit { command, .. }
         | Action::CommitFor { command, .. } => {
-            matches!(Command::decode(command), Ok(Command::Graft(_)))
+            matches!(Command::decode(command), Some(Command::Graft(_)))
         }
         Action::Read(_)
         | Action::Reserve { .. }
