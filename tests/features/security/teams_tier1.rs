@@ -110,12 +110,9 @@ async fn http_serves_only_the_databases_of_the_limit() {
         http(server.web, request, &[("authorization", &format!("Bearer {line}")), ("via", "proxy")], body)
     };
     let team = limited("1,102");
-    for request in [
-        "PUT /v2/registers/2/k?overwrite",
-        "GET /v2/registers/2",
-        "GET /v2/browse/1/value?key=k",
-        "GET /v2/ring",
-    ] {
+    for request in
+        ["PUT /v2/registers/2/k", "GET /v2/registers/2", "GET /v2/browse/1/value?key=k", "GET /v2/ring"]
+    {
         let answer = ask(&team, request);
         assert!(answer.status < 300, "{request}: {answer:?}");
     }
