@@ -5,11 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use dkvs::{Bytes, Operation};
+use dkvs_auth::DatabaseLimit;
 use dkvs_browse::{Browser, Contents, ContentsPage, Names, Paging, Search, Space, SummaryPage};
 use dkvs_commands::ReadableBytes;
 use dkvs_core::keyspace::Keyspace;
@@ -56,17 +58,21 @@ pub(crate) struct BrowseQuery {
 }
 
 /// Estimates the number of keys in each database that has any.
-pub(crate) async fn databases(State(front_end): State<Arc<FrontEnd>>) -> Response {
+pub(crate) async fn databases(
+    State(front_end): State<Arc<FrontEnd>>,
+    limit: Option<Extension<DatabaseLimit>>,
+) -> Response {
     let client = &front_end.client;
     // An idle front end may not know the cluster's protocol yet.
     let _ = timeout(COUNTS_TIME_MAX, client.refresh()).await;
     let numbering = client.numbering();
+    let is_allowed = |keyspace| limit.is_none_or(|limit| limit.allows(keyspace, numbering));
     let databases = client.driver().register_counts(COUNTS_TIME_MAX).await.map(|counts| {
         let if_used = |(number, keyspace): (u8, Keyspace)| {
             let keys = counts.get(usize::from(keyspace.db())).filter(|keys| **keys > 0)?;
             Some(json!({ "db": number, "keys": keys }))
         };
-        let counted = numbering.databases().filter(|(_, keyspace)| *keyspace != Keyspace::Quorum);
+        let counted = numbering.databases().filter(|(_, keyspace)| *keyspace != Keyspace::Quorum && is_allowed(*keyspace));
         Value::from_iter(counted.filter_map(if_used))
     });
     crate::json(json!({ "ok": true, "redis_db0": numbering.name(), "databases": databases }).to_string())

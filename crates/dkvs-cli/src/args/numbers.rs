@@ -31,10 +31,6 @@ pub(super) fn namespace(text: &str) -> Result<u8, NoNamespace> {
 }
 
 /// Parses the number of a Redis database.
-pub(super) fn any_database(text: &str) -> Result<u8, NoDatabase> {
-    numbering::parse(text)
-}
-
 pub(super) fn version(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| "it must be a whole number, as 'register get --with-version' prints it".into())
 }

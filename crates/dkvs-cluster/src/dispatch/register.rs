@@ -17,6 +17,7 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::{RecordKind, ReplicaError};
 
+use super::limit::page_within;
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
 
@@ -123,7 +124,7 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn list_registers(&self, list: List, db: u8, reply: ClientReply) {
+    pub(super) fn list_registers(&self, list: List, db: u8, is_limited: bool, reply: ClientReply) {
         if db == 0 && self.owners.peers.ring.features().numbering() == Numbering::Bundles {
             let reason =
                 "this client does not know the databases 0 to 15: upgrade dkvs-client, or the crate dkvs";
@@ -131,12 +132,23 @@ impl Dispatcher {
         }
         let db = if db == NAMESPACE_0 { 0 } else { db };
         let expired_before = self.registers.expired_before();
-        self.list(reply, async move |replica| replica.list_registers(list, db, expired_before).await);
+        self.list(reply, async move |replica| {
+            let read = async |list| replica.list_registers(list, db, expired_before).await;
+            if is_limited { page_within(db, list, |listed| listed, read).await } else { read(list).await }
+        });
     }
 
-    pub(super) fn read_pages(&self, read: ReadPages, reply: ClientReply) {
+    pub(super) fn read_pages(&self, read: ReadPages, is_limited: bool, reply: ClientReply) {
         let registers = self.registers.clone();
-        self.answer_client(reply, async move { registers.read_pages(read).await.map(ClientAnswer::Pages) });
+        let owners = self.owners.clone();
+        self.answer_client(reply, async move {
+            let name = read.name.clone();
+            let mut pages = registers.read_pages(read).await?;
+            if is_limited {
+                pages = owners.replica.keep_own_pages(&name, pages).await.map_err(ReplicaError::refusal)?;
+            }
+            Ok(ClientAnswer::Pages(pages))
+        });
     }
 
     pub(super) fn write_pages(&self, write: WritePages, effect: Effect, reply: ClientReply) {
