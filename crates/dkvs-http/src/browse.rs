@@ -72,7 +72,9 @@ pub(crate) async fn databases(
             let keys = counts.get(usize::from(keyspace.db())).filter(|keys| **keys > 0)?;
             Some(json!({ "db": number, "keys": keys }))
         };
-        let counted = numbering.databases().filter(|(_, keyspace)| *keyspace != Keyspace::Quorum && is_allowed(*keyspace));
+        let counted = numbering
+            .databases()
+            .filter(|(_, keyspace)| *keyspace != Keyspace::Quorum && is_allowed(*keyspace));
         Value::from_iter(counted.filter_map(if_used))
     });
     crate::json(json!({ "ok": true, "redis_db0": numbering.name(), "databases": databases }).to_string())

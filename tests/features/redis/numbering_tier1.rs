@@ -243,17 +243,25 @@ async fn a_server_reports_the_use_of_old_numbers_and_of_no_others() {
     let front_end = open_with(&cluster, Config { metrics: METRICS.clone(), ..Config::default() }).await;
     let library = cluster.client().await;
     let report = async || library.old_numbers(cluster.servers()[0]).await.unwrap();
-    eventually("the front end to know the numbering", async || report().await.are_offered.then_some(()))
-        .await;
+    eventually("the front end to know the numbering", async || {
+        report().await.followed.is_old().then_some(())
+    })
+    .await;
 
     for db in [16, 100, 101] {
         assert_eq!(front_end.select(db).await.ask("SET k v").await, "OK");
     }
-    assert_eq!(report().await, OldNumbers { are_offered: true, are_used: false, are_caches: false });
+    assert_eq!(
+        report().await,
+        OldNumbers { followed: Numbering::Old(Db0::Quorum), are_used: false, are_caches: false }
+    );
     assert_eq!(front_end.select(1).await.ask("GET k").await, "v");
     assert!(report().await.are_used, "the client has left, but may come back");
 
     let epoch = library.cluster().await.unwrap().view.epoch;
     library.renumber(epoch, Numbering::Bundles).await.unwrap();
-    eventually("the front end to follow", async || (!report().await.are_offered).then_some(())).await;
+    eventually("the front end to follow", async || {
+        (report().await.followed == Numbering::Bundles).then_some(())
+    })
+    .await;
 }

@@ -32,7 +32,8 @@ fn keep_reading(front_ends: &[SocketAddr], lengths: Lengths<'_>, is_over: &Atomi
         redis::cmd("STRLEN").arg("k").query(&mut connection)
     };
     while !is_over.load(Ordering::Relaxed) {
-        for (front_end, (db, len)) in front_ends.iter().flat_map(|it| lengths.iter().map(move |db| (it, db))) {
+        for (front_end, (db, len)) in front_ends.iter().flat_map(|it| lengths.iter().map(move |db| (it, db)))
+        {
             let found = len_at(front_end, db);
             assert!(!found.as_ref().is_ok_and(|found| found != len), "database {db} has {found:?}");
             std::thread::sleep(std::time::Duration::from_millis(5));
@@ -62,7 +63,8 @@ async fn restart_in_turn(fleet: &mut Fleet) {
         assert!(fleet.terminate(server).success());
         fleet.start(&[server]);
     }
-    let is_upgraded = async || (client.cluster().await.ok()?.view.features().protocol() == PROTOCOL).then_some(());
+    let is_upgraded =
+        async || (client.cluster().await.ok()?.view.features().protocol() == PROTOCOL).then_some(());
     eventually("the new protocol", is_upgraded).await;
     fleet.wait_for_votes(&client).await;
 }

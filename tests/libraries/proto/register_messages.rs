@@ -194,8 +194,8 @@ fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
         (any::<u32>(), vec(number(), 0..20)).prop_map(|(partitions, databases)| {
             AdminAnswer::RegisterCounts(RegisterCounts { partitions, databases })
         }),
-        any::<[bool; 3]>().prop_map(|[are_offered, are_used, are_caches]| {
-            AdminAnswer::OldNumbers(OldNumbers { are_offered, are_used, are_caches })
+        any::<[bool; 2]>().prop_map(|[are_used, are_caches]| {
+            AdminAnswer::OldNumbers(OldNumbers { followed: Numbering::Bundles, are_used, are_caches })
         }),
     ]
 }

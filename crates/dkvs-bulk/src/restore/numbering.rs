@@ -3,21 +3,15 @@
 //! The bundles of the databases 0 to 15 have no number in the old numbering. So that numbering ends before the first
 //! write, and returns after the last one. Then an interrupted restore leaves no key without a number.
 
-use std::time::Duration;
-
 use dkvs::Numbering;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::membership::features::NUMBERING_PROTOCOL;
 use dkvs_core::numbering::LOW_NUMBERS;
-use tokio::time::sleep;
 
 use super::Restore;
 use crate::error::Error;
 use crate::format::{Section, number_of};
 use crate::numbers::{NO_NUMBER, note_number};
-
-/// The time that the Redis front ends get to follow another numbering. They look once a second.
-const FOLLOWING_TIME: Duration = Duration::from_secs(2);
 
 impl Restore {
     /// The numbering that the restore will give the cluster, if that has another one.
@@ -65,7 +59,9 @@ impl Restore {
         self.check_none_hidden().await?;
         let client = &self.cluster.client;
         client.renumber(client.ring().epoch(), numbering).await?;
-        sleep(FOLLOWING_TIME).await;
+        for name in client.await_numbering(numbering).await {
+            note(&format!("{name} has not confirmed the backup's numbers: look at 'dkvs-client status'"));
+        }
         self.cluster.refresh().await
     }
 

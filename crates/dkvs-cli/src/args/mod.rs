@@ -36,6 +36,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand, Val
 use clap_complete::Shell;
 use dkvs::{Durability, Quorum, Scope};
 use dkvs_bulk::terminal::one_line;
+use dkvs_core::numbering;
 
 use self::bench::BenchOp;
 use self::bulk::BulkOp;
@@ -44,7 +45,7 @@ pub(crate) use self::data::DataOp;
 use self::help::AFTER_HELP;
 use self::item::{ItemCommand, ItemOp};
 use self::merging::MergingOp;
-use self::numbers::{any_database, count, timeout};
+use self::numbers::{count, timeout};
 use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
@@ -228,7 +229,7 @@ pub(crate) enum InspectOp {
     /// they take there, SHARE their part of the bundle, and VALUE the size of a key's value alone.
     Largest {
         /// List the keys and prefixes that fill this Redis database, 0 to 31
-        #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
+        #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
         db: Option<u8>,
         /// How many to list, up to 100
         #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100))]
@@ -244,7 +245,7 @@ pub(crate) enum InspectOp {
         key: Bytes,
         /// Look at the key in this Redis database: each acceptor's promise, ballot and version. In a bundle, any key
         /// shows its one register. The registers of the namespace 1 are in 101
-        #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
+        #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
         db: Option<u8>,
     },
 }

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use dkvs::TTL_MAX;
-use dkvs_core::numbering::{self, NoDatabase, NoNamespace};
+use dkvs_core::numbering::{self, NoNamespace};
 
 /// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -30,7 +30,6 @@ pub(super) fn namespace(text: &str) -> Result<u8, NoNamespace> {
     numbering::parse_namespace(text)
 }
 
-/// Parses the number of a Redis database.
 pub(super) fn version(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| "it must be a whole number, as 'register get --with-version' prints it".into())
 }

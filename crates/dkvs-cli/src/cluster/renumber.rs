@@ -1,26 +1,19 @@
 //! `cluster renumber`: ends the old numbering of the Redis databases, unless something still depends on it.
 
 use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
 
-use dkvs::{Client, Numbering, OldNumbers, ServerName};
+use dkvs::{Client, Numbering, OldNumbers};
 use dkvs_bulk::terminal::{grouped, note};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::membership::features::NUMBERING_PROTOCOL;
 use dkvs_core::numbering::LOW_NUMBERS;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use serde::Serialize;
-use tokio::time::{sleep, timeout};
 
 use super::change::{begun, epoch_or_dry_run};
 use crate::bulk::ask;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
-
-/// How long the command waits for all Redis front ends to follow the new numbering. They look once a second.
-const SPREADING_MAX: Duration = Duration::from_secs(10);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A database whose keys get another number.
 #[derive(Serialize)]
@@ -114,16 +107,8 @@ async fn check_unused(client: &Client) -> Result<(), Failure> {
 /// Changes the numbering, and waits until a program that starts next finds the new one at each server.
 async fn renumber(client: &Client, epoch: u64) -> Result<u64, Failure> {
     let epoch = begun(client.renumber(epoch, Numbering::Bundles).await)?;
-    let follow = async |name: &ServerName| {
-        let following = async {
-            while !client.old_numbers(name).await.is_ok_and(|report| !report.are_offered) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        if timeout(SPREADING_MAX, following).await.is_err() {
-            note(&format!("{name} has not confirmed the new numbers: look at 'dkvs-client status'"));
-        }
-    };
-    join_all(client.ring().servers().iter().map(|entry| follow(&entry.name))).await;
+    for name in client.await_numbering(Numbering::Bundles).await {
+        note(&format!("{name} has not confirmed the new numbers: look at 'dkvs-client status'"));
+    }
     Ok(epoch)
 }

@@ -8,7 +8,7 @@ use dkvs_commands::Command;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering::Numbering;
 use dkvs_proto::message::admin::{AboutView, AdminRequest};
-use dkvs_proto::message::client::{ClientRequest, List, Listed, Token};
+use dkvs_proto::message::client::{ClientRequest, List, Listed, NAMESPACE_0, Token};
 use dkvs_proto::message::register::Action;
 use dkvs_proto::message::run::RunNames;
 use dkvs_proto::message::watch::Interest;
@@ -42,6 +42,7 @@ pub(super) fn confine(limit: DatabaseLimit, numbering: Numbering, request: &Requ
         | ClientRequest::ListItems(_)
         | ClientRequest::CheckContext { .. } => keys(Keyspace::Quorum),
 
+        ClientRequest::ListRegisters { db: NAMESPACE_0, .. } => keys(Keyspace::Registers(0)),
         ClientRequest::ListRegisters { db, .. } => keys(Keyspace::stored(*db)),
         ClientRequest::ReadRegisters(read) => read.names.iter().try_for_each(|name| register(name)),
         ClientRequest::Propose(propose) if propose.orders.iter().any(|order| has_pages(&order.action)) => {

@@ -154,12 +154,6 @@ impl Features {
         self.decode().numbering
     }
 
-    /// To be removed.
-    #[must_use]
-    pub fn db0(self) -> Db0 {
-        if let Numbering::Old(db0) = self.numbering() { db0 } else { Db0::Quorum }
-    }
-
     /// See [`ClusterSettings::recoveries`].
     #[must_use]
     pub fn recoveries(self) -> u16 {

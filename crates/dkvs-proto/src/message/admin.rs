@@ -96,8 +96,8 @@ pub enum AdminRequest {
 /// What one server does with the Redis databases 0 to 15 of the old numbering.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldNumbers {
-    /// Its Redis front end follows the old numbering.
-    pub are_offered: bool,
+    /// The numbering that its Redis front end follows. Undecided if it has none.
+    pub followed: Numbering,
     /// A Redis client has used one of them in the last minute, or waits in one.
     pub are_used: bool,
     /// Its `evict_from` names one of them.

@@ -50,7 +50,7 @@ pub(crate) struct Databases {
 /// Records the use of the old numbering, which `dkvs-client cluster renumber` must not end under a running program.
 #[derive(Debug, Default)]
 pub(crate) struct OldUse {
-    is_offered: AtomicBool,
+    followed: Mutex<Numbering>,
     /// Whether a command has used it since the last [tick](Self::tick).
     is_fresh: AtomicBool,
     last: Mutex<Option<Instant>>,
@@ -94,7 +94,7 @@ impl Databases {
             refresh(&self.cluster, is_current).await;
             refreshed();
             self.has_asked.store(true, Ordering::Relaxed);
-            config.metrics.old_use.is_offered.store(self.numbering().is_old(), Ordering::Relaxed);
+            *lock(&config.metrics.old_use.followed) = self.numbering();
             let earliest = Instant::now() + POLL_INTERVAL;
             let _ = timeout(REFRESH_INTERVAL, self.is_awaited.notified()).await;
             sleep_until(earliest).await;
@@ -165,7 +165,7 @@ impl OldUse {
         let last = lock(&self.last);
         let is_recent = last.is_some_and(|last| last.elapsed() < IN_USE_FOR);
         OldNumbers {
-            are_offered: self.is_offered.load(Ordering::Relaxed),
+            followed: *lock(&self.followed),
             are_used: is_recent || self.is_fresh.load(Ordering::Relaxed),
             are_caches: false,
         }

@@ -23,12 +23,6 @@ impl Client {
         self.driver.snapshot().ring.features().has_met()
     }
 
-    /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] updates the answer.
-    #[must_use]
-    pub fn redis_db0(&self) -> Db0 {
-        self.driver.snapshot().ring.features().db0()
-    }
-
     /// The acceptors of the registers with this key. The first one that is up proposes.
     #[must_use]
     pub fn register_owners(&self, key: &[u8]) -> Vec<ServerIndex> {

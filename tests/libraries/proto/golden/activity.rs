@@ -42,7 +42,7 @@ pub(super) fn messages() -> Vec<Golden> {
     let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
     let memory = MemoryReport::new(2, MemorySource::Cgroup, Some(3));
     let goal = EvictionGoal { len_max: 2, expires_by: 3 };
-    let old_numbers = OldNumbers { are_offered: true, are_used: true, are_caches: false };
+    let old_numbers = OldNumbers { followed: Numbering::Bundles, are_used: true, are_caches: false };
     let renumber =
         |name, numbering| request(name, Request::Admin(AdminRequest::Renumber { epoch: 5, numbering }));
     vec![

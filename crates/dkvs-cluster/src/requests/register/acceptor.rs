@@ -155,7 +155,8 @@ impl Registers {
         let replica = &self.owners.replica;
         let command = if command.is_empty() { Ok(None) } else { decode(&command, Class::Read).map(Some) };
         let are_numbered = names.iter().try_for_each(|name| self.check_numbered(name));
-        let command = match self.check().and_then(|()| replica.check_voting()).and(are_numbered).and(command) {
+        let command = match self.check().and_then(|()| replica.check_voting()).and(are_numbered).and(command)
+        {
             Ok(command) if names.len() <= VOTES_MAX => command,
             Ok(_) => return answer(Err(Refusal::Invalid("too many registers in one read".into()))),
             Err(refusal) => return answer(Err(refusal)),

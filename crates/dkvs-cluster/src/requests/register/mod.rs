@@ -208,7 +208,9 @@ impl Registers {
     fn check_numbered(&self, name: &[u8]) -> Result<(), Refusal> {
         let numbering = self.owners.peers.ring.features().numbering();
         if is_bundle(name) && !numbering.stored_bundles().contains(&name[0]) {
-            return Err(Refusal::Invalid("this cluster has the old numbering of the databases: try again".into()));
+            return Err(Refusal::Invalid(
+                "this cluster has the old numbering of the databases: try again".into(),
+            ));
         }
         Ok(())
     }
