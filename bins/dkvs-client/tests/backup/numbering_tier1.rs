@@ -9,7 +9,7 @@ use crate::helpers::cluster::Cluster;
 
 fn old_cluster(servers: u16) -> Cluster {
     Cluster::start_configured(servers, servers, Vec::new(), |config| {
-        config.numbering = Numbering::Old(Db0::Quorum)
+        config.numbering = Numbering::Old(Db0::Quorum);
     })
 }
 

@@ -12,6 +12,7 @@ use super::Restore;
 use crate::error::Error;
 use crate::format::{Section, number_of};
 use crate::numbers::{NO_NUMBER, note_number};
+use crate::terminal::note;
 
 impl Restore {
     /// The numbering that the restore will give the cluster, if that has another one.

@@ -2,7 +2,7 @@
 
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::membership::view::Features;
-use dkvs_core::numbering::{Db0, NoDatabase};
+use dkvs_core::numbering::NoDatabase;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_driver::admin::request::{ServerRef, nonsense};
