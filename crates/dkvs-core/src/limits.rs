@@ -39,3 +39,6 @@ pub const ELEMENTS_MAX: usize = 1_024;
 const _: () = assert!(VALUE_LEN_MAX_DEFAULT <= RECORD_LEN_MAX, "one value must fit a record");
 const _: () =
     assert!(KEY_LEN_MAX < u16::MAX as usize, "a key and its partition must fit an engine's 64 KiB key");
+
+/// The number of namespaces of registers.
+pub const DATABASES: u8 = 16;

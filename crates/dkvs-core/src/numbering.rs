@@ -18,7 +18,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::keyspace::Keyspace;
-use crate::register::DATABASES;
+use crate::limits::DATABASES;
 use crate::register::bundle::{BUNDLES, is_bundle};
 
 /// The databases that a Redis client knows of.

@@ -12,6 +12,7 @@ mod explain;
 pub mod front_end;
 pub mod health;
 mod list;
+mod memory;
 pub mod pages;
 pub mod range;
 pub mod reap;

@@ -13,7 +13,7 @@ use dkvs_proto::message::admin::OldNumbers;
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
 
-use crate::keyspace::databases::OldUse;
+use crate::keyspace::old_use::OldUse;
 use crate::lock;
 
 /// The value of the metric label `door`, which names the front end.

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::DATABASES;
+use crate::limits::DATABASES;
 
 /// The numbers under which bundles are stored. Users know them by [others](crate::numbering).
 pub const BUNDLES: Range<u8> = DATABASES..3 * DATABASES;

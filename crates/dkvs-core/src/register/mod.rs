@@ -52,11 +52,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::causal::hlc::WallMs;
+pub use crate::limits::DATABASES;
 pub use crate::membership::paxos::Ballot as Round;
 use crate::ring::position::Partition;
-
-/// The number of namespaces. They are the databases of Redis clients.
-pub const DATABASES: u8 = 16;
 
 /// Longest value without pages, and longest collection that is read as a whole, in bytes.
 pub const VALUE_LEN_MAX: usize = 1 << 20;
