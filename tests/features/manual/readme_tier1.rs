@@ -130,7 +130,7 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
             };
         }
         // The first needs a terminal, and the others only name an operation.
-        if ["top", "cluster", "get", "lock", "--json"].iter().any(|name| arguments == [*name]) {
+        if ["top", "cluster", "get", "put", "lock", "--json"].iter().any(|name| arguments == [*name]) {
             continue;
         }
         if arguments == ["bench"] {

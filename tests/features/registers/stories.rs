@@ -318,7 +318,9 @@ fn no_tombstone_is_forgotten_before_former_owners_have_erased_their_copies() {
 
 #[test]
 fn the_new_numbering_refuses_the_listing_with_which_an_old_client_begins_a_backup() {
-    play(layout(3, "ABC"), async |_, client| {
+    let settings = |config: &mut dkvs_cluster::ServerConfig| config.numbering = dkvs::Numbering::Bundles;
+    crate::helpers::stage::play_with(layout(3, "ABC"), settings, async |stage| {
+        let client = stage.register_client();
         client.register(0, "k").set("v").await.unwrap();
         let snapshot = client.driver().snapshot();
         let owner = ServerIndex::new(0);

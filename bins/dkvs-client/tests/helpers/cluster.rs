@@ -129,7 +129,7 @@ impl Cluster {
     pub(crate) fn redis(&self, commands: &[&str]) {
         runtime().block_on(async {
             let front_end = dkvs_tests::redis::RedisFrontEnd::open(&self.servers).await;
-            let mut client = front_end.connect().await;
+            let mut client = front_end.connect_as_user().await;
             for command in commands {
                 assert!(matches!(&*client.ask(command).await, "OK" | "1"), "{command}");
             }
@@ -140,7 +140,7 @@ impl Cluster {
     pub(crate) fn check_redis(&self, table: &[(&str, &str)]) {
         runtime().block_on(async {
             let front_end = dkvs_tests::redis::RedisFrontEnd::open(&self.servers).await;
-            front_end.connect().await.check(table).await;
+            front_end.connect_as_user().await.check(table).await;
         });
     }
 

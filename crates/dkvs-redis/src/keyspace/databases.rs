@@ -86,8 +86,12 @@ impl Databases {
 
     /// The numbering, as far as the front end knows it now.
     pub(crate) fn numbering(&self) -> Numbering {
-        match self.cluster.driver().numbering() {
-            _ if !self.has_asked.load(Ordering::Relaxed) => Numbering::Undecided,
+        if self.has_asked.load(Ordering::Relaxed) { self.likely_numbering() } else { Numbering::Undecided }
+    }
+
+    /// The numbering for reports. Just after the start, it may come from an outdated view.
+    pub(crate) fn likely_numbering(&self) -> Numbering {
+        match self.cluster.numbering() {
             Numbering::Undecided => self.before_meeting,
             decided @ (Numbering::Bundles | Numbering::Old(_)) => decided,
         }

@@ -115,10 +115,10 @@ impl Reason {
         if !fails {
             return None;
         }
-        Some(Failure::new(
-            FailureKind::Unavailable,
-            format!("MASTERDOWN this server {self}: use another one"),
-        ))
+        // In a bundle an outage closes the connection. But a health check needs the reason, and is in database 0 too.
+        let kind =
+            if command == WhileDraining::Fails { FailureKind::Invalid } else { FailureKind::Unavailable };
+        Some(Failure::new(kind, format!("MASTERDOWN this server {self}: use another one")))
     }
 }
 

@@ -173,7 +173,7 @@ impl Caller {
     /// Whether the client may delete all keys of a bundle, or else of any database. An upgrade alone must not make a
     /// refused flush real, so the old numbering has no exception for bundles.
     pub(crate) fn flush_right(&self, is_bundle: bool) -> FlushRight {
-        let is_own_cache = is_bundle && self.front_end.cluster.numbering() == Numbering::Bundles;
+        let is_own_cache = is_bundle && self.front_end.databases.likely_numbering() == Numbering::Bundles;
         if !is_own_cache && self.role.is_some_and(|role| role < Role::Admin) {
             FlushRight::NeedsAdmin
         } else if self.front_end.config.flush.unwrap_or(is_own_cache) {
