@@ -19,7 +19,7 @@ fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {
         ("SELECT 100; SET session ada EXAT 4102444800", "OK"),
         ("SELECT 101; RPUSH jobs a b", "2"),
     ];
-    runtime.block_on(async { front_end.connect().await.check(&writes).await });
+    runtime.block_on(async { front_end.connect_as_user().await.check(&writes).await });
     let url = format!("redis://{}", front_end.address());
 
     let cluster = Cluster::start_with(1, 1, Vec::new());
@@ -42,7 +42,7 @@ fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {
     // In the old numbering database 0 has the quorum keys, and scripts expect success although other types stay behind.
     let old =
         Cluster::start_configured(1, 1, Vec::new(), |config| config.numbering = Numbering::Old(Db0::Quorum));
-    runtime.block_on(async { front_end.connect().await.check(&[("SADD tags a", "1")]).await });
+    runtime.block_on(async { front_end.connect_as_user().await.check(&[("SADD tags a", "1")]).await });
     old.run(&format!("import {url}")).says(0, "cannot be quorum keys");
     old.run("get color").is(0, "OK green\n", "");
 }

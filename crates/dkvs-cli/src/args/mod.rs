@@ -480,7 +480,7 @@ mod tests {
         for (op, shown, hidden) in [
             ("get", "-r <R>", "-w <W>"),
             ("put", "-w <W>", "-r <R>"),
-            ("register set", "--db <DB>", "-w <W>"),
+            ("register set", "--db <NAMESPACE>", "-w <W>"),
             ("cluster abort", "--connect", "--sloppy"),
             ("man", "--help", "--connect"),
         ] {
