@@ -142,6 +142,13 @@ pub(crate) async fn missing_key(got: Box<Got>, client: &Client, key: &Bytes, com
     namesakes.added_to(Failure::NotFound(got), common)
 }
 
+/// After a `delete`, tells a person of a key with that name that it has not reached, such as one of Redis clients.
+pub(crate) async fn note_left(client: &Client, key: &Bytes, common: &Common) {
+    if is_for_person(common) {
+        Namesakes::nearby(client, key).await.note(common);
+    }
+}
+
 /// The failure of a `register get` that has found no value.
 pub(crate) async fn missing_register(client: &Client, db: u8, key: &Bytes, common: &Common) -> Failure {
     if !is_for_person(common) {

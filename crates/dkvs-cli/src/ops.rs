@@ -36,7 +36,9 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
         DataOp::Delete { key, context } => {
             let cluster = Cluster::open(common).await?;
             let written = with_context(cluster.delete(key), context.as_ref()).await?;
-            out.written(&written)
+            out.written(&written)?;
+            elsewhere::note_left(&cluster.client, key, common).await;
+            Ok(())
         }
         DataOp::Get { key, siblings, after } => {
             let cluster = Cluster::open(common).await?;

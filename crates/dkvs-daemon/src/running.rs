@@ -40,7 +40,7 @@ pub(crate) enum Data {
 
 impl Data {
     /// Opens the directory at `path` for the server called `owner`, and the store in it. `db0` is the setting
-    /// `redis_db0`, which only the migration of an earlier release's directory reads.
+    /// `redis_db0`, which counts only for the directory of an earlier release.
     pub(crate) async fn open(
         path: PathBuf,
         owner: String,
@@ -48,11 +48,16 @@ impl Data {
         db0: Option<Db0Mode>,
     ) -> anyhow::Result<Self> {
         // Opening runs on a blocking thread, because replaying the WAL may take a second.
-        let db0 = db0.map_or(Db0::Quorum, Into::into);
+        let db0 = db0.map(Into::into);
         spawn_blocking(move || Self::open_blocking(&path, &owner, &config, db0)).await?
     }
 
-    fn open_blocking(path: &Path, owner: &str, config: &DiskConfig, db0: Db0) -> anyhow::Result<Self> {
+    fn open_blocking(
+        path: &Path,
+        owner: &str,
+        config: &DiskConfig,
+        db0: Option<Db0>,
+    ) -> anyhow::Result<Self> {
         let began = Instant::now();
         let (dir, store, start) = match DataDir::open(path, owner) {
             Ok((dir, start)) => {
@@ -60,7 +65,8 @@ impl Data {
                 (dir, store, start)
             }
             Err(DataDirError::OlderFormat { .. }) => {
-                dkvs_migrate::migrate(path, owner, config, db0).map_err(with_migration_advice)?
+                dkvs_migrate::migrate(path, owner, config, db0.unwrap_or(Db0::Quorum))
+                    .map_err(with_migration_advice)?
             }
             Err(error) => return Err(with_advice(error)),
         };
@@ -74,7 +80,13 @@ impl Data {
                 "recovered after a crash, or after a copy of the data; no action needed"
             ),
         }
-        let old = dir.old_db0(|name| Numbering::named(name).filter(|it| it.is_old())).map_err(with_advice)?;
+        let mut old =
+            dir.old_db0(|name| Numbering::named(name).filter(|it| it.is_old())).map_err(with_advice)?;
+        // The first start may have lacked the setting.
+        if let Some(db0) = db0.filter(|db0| old.is_some_and(|old| old != Numbering::Old(*db0))) {
+            dir.write_old_db0(db0.name()).map_err(with_advice)?;
+            old = Some(Numbering::Old(db0));
+        }
         Ok(Self::Disk { dir, store, start, numbering: old.unwrap_or(Numbering::Bundles) })
     }
 

@@ -73,7 +73,7 @@ impl Settings {
     pub(crate) fn new(mut config: Config, memory: Memory) -> anyhow::Result<Self> {
         if config.redis_db0.is_some() {
             tracing::warn!(
-                "the setting redis_db0 counts only at the first start after an upgrade from 0.5.0: remove it"
+                "the setting redis_db0 is only for data of 0.5.0: remove it once each server has started with this release"
             );
         }
         // Shells leave the ~ in --data-dir=~/dkvs alone.

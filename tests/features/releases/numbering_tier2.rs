@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dkvs::ClientConfig;
+use dkvs::{ClientConfig, Numbering};
 use dkvs_proto::PROTOCOL;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
@@ -122,9 +122,12 @@ fn upgrade_and_renumber(servers: usize, mode: &str, moved: u8) {
     let refused = run(&new_client, &fleet, directory, "cluster renumber --yes");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("in the last minute"), "{refused:?}");
 
-    // A server that has started anew has served nobody.
-    runtime.block_on(restart_in_turn(&mut fleet));
-    succeeds(&new_client, &fleet, "cluster renumber --yes");
+    runtime.block_on(async {
+        // The command would wait for a minute without clients.
+        let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+        client.renumber(client.cluster().await.unwrap().view.epoch, Numbering::Bundles).await.unwrap();
+        assert_eq!(client.await_numbering(Numbering::Bundles).await, []);
+    });
     let kept = [(101, 1), (16, in_16), (moved, 3)];
     runtime.block_on(expect(&front_ends, &[&kept[..], &[(0, 0), (1, 0)]].concat(), "after renumber"));
     runtime.block_on(ask(front_ends[0], 0, "SET k four"));

@@ -139,3 +139,15 @@ fn data_of_every_format_opens_whole() {
     };
     side_by_side(goldens.chain(["store-1-both/stopped".into()]), opens);
 }
+
+#[tokio::test]
+async fn the_setting_corrects_what_a_first_start_without_it_has_recorded_for_database_0() {
+    let (_directory, mut fleet) = server_on("store-11/stopped");
+    let redis = fleet.configure_redis()[0];
+    for (setting, word) in [("", "nil"), ("redis_db0 = \"bundle\"", "word")] {
+        fleet.configure(0, setting);
+        fleet.start(&[0]);
+        RawClient::connect(redis).await.check(&[("GET last", word)]).await;
+        assert!(fleet.terminate(0).success());
+    }
+}

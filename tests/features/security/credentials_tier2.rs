@@ -239,7 +239,7 @@ async fn each_role_may_run_its_redis_commands() {
             assert_eq!(client.ask("SELECT 100").await, "OK");
             let reply = client.ask(&command).await;
             let refusal = format!("NOPERM this user has no permissions to run the '{name}' command");
-            assert_eq!(reply == refusal, role < needed, "{role}: {command}: {reply}");
+            assert_eq!(reply.starts_with(&refusal), role < needed, "{role}: {command}: {reply}");
             assert!(!reply.starts_with("NOAUTH"), "{role}: {command}: {reply}");
         }
         let reply = front_end.connect().await.ask(&command).await;

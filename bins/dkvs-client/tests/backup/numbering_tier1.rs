@@ -2,6 +2,7 @@
 
 use dkvs::Numbering;
 use dkvs::register::Db0;
+use dkvs_core::eviction::{Cache, Eviction};
 use serde_json::{Value, json};
 
 use crate::bundles::helpers::{lone_server, string};
@@ -143,4 +144,14 @@ fn during_an_upgrade_backups_and_restores_work_and_the_numbering_stays() {
     cluster.file("new", &backup_of_three(&lone_server()));
     cluster.run("restore --yes new").says(4, "Upgrade all servers");
     assert_has_three(&cluster);
+}
+
+#[test]
+fn no_restore_makes_a_cache_of_other_keys() {
+    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| {
+        config.eviction = Eviction { caches: vec![Cache::Database(1)], bytes_max: 1 };
+    });
+    cluster.file("old", &format_6(true));
+    cluster.run("restore --yes old").says(4, "would name other keys");
+    assert_eq!(numbering_of(&cluster), "own");
 }

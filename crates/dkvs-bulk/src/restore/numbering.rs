@@ -34,7 +34,27 @@ impl Restore {
         let differs = self.cluster.decided_numbering().await? != saved;
         // During an upgrade, no command can change the numbering yet.
         let can_change = self.cluster.client.ring().features().speaks(NUMBERING_PROTOCOL);
-        Ok((differs && can_change).then_some(saved))
+        if !differs || !can_change {
+            return Ok(None);
+        }
+        self.check_caches().await?;
+        Ok(Some(saved))
+    }
+
+    /// Fails if another numbering would let a server evict keys that nobody meant as a cache. A server that is down
+    /// must not prevent a restore.
+    async fn check_caches(&self) -> Result<(), Error> {
+        let client = &self.cluster.client;
+        for entry in client.ring().servers().iter() {
+            if client.old_numbers(&entry.name).await.is_ok_and(|report| report.are_caches) {
+                return Err(Error::NotChanged(format!(
+                    "the backup has another numbering, in which evict_from of {} would name other keys: take the \
+                     databases 0 to 15 out of it, or keep the numbering and restore with --db",
+                    entry.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Fails before the first write if some keys would end up without a number. Names the keys that get another one.
@@ -96,7 +116,7 @@ pub(super) fn change_in_words(to: Numbering) -> String {
         Numbering::Bundles | Numbering::Undecided => "the new numbering, in which 0 to 31 are bundles".into(),
     };
     format!(
-        "It will also give the cluster {meaning}.\nThe numbers 0 to 15 in Redis URLs and in evict_from then mean what \
+        "It will also give the cluster {meaning}.\nThe numbers 0 to 15 in Redis URLs and in credentials then mean what \
          they did in the backup."
     )
 }

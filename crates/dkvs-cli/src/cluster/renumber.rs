@@ -15,6 +15,9 @@ use crate::bulk::ask;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
+/// A server remembers its Redis clients for a minute, but not across a restart.
+const UPTIME_MS_MIN: u64 = 60_000;
+
 /// A database whose keys get another number.
 #[derive(Serialize)]
 struct Move {
@@ -54,7 +57,8 @@ pub(super) async fn run(
         check_unused(client).await?;
     }
     let epoch = if is_dry_run { None } else { Some(renumber(client, ring.epoch()).await?) };
-    let words = format!("{}: the databases 0 to 31 are bundles", epoch_or_dry_run(epoch));
+    let verb = if is_dry_run { "would be" } else { "are" };
+    let words = format!("{}: the databases 0 to 31 {verb} bundles", epoch_or_dry_run(epoch));
     out.summary(&words, &serde_json::json!({"ok": true, "epoch": epoch, "moves": moves}))
 }
 
@@ -81,7 +85,8 @@ fn plan(moves: &[Move]) -> String {
     for Move { from, to, keys } in moves {
         text += &format!("\n  the keys of database {from} (about {}) stay in database {to}", grouped(*keys));
     }
-    text + "\nthe role write may then use FLUSHDB in the databases 0 to 31, unless redis_flush is false"
+    text + "\nthe role write may then use FLUSHDB in the databases 0 to 31, unless redis_flush is false\na \
+            credential that is limited to some of 0 to 15 then reaches the new bundles"
 }
 
 /// Refuses while a program or a setting would get other keys under its number.
@@ -97,9 +102,15 @@ async fn check_unused(client: &Client) -> Result<(), Failure> {
     }
     if let Some((name, _)) = first(|report| report.are_used) {
         return Err(Failure::NotChanged(format!(
-            "a Redis client of {name} has used a database from 0 to 15 in the last minute: give its URL the new \
-             number or stop it, and wait a minute. CLIENT LIST shows the clients"
+            "a Redis client that has used a database from 0 to 15 is connected to {name}, or was in the last minute: \
+             give its URL the new number or stop it, and wait a minute. CLIENT LIST shows the clients"
         )));
+    }
+    // Its clients may not have come back yet.
+    for (name, _) in names().zip(&reports).filter(|(_, report)| report.followed.is_old()) {
+        if client.status(name).await?.uptime_ms < UPTIME_MS_MIN {
+            return Err(Failure::NotChanged(format!("{name} has only just started: wait a minute")));
+        }
     }
     Ok(())
 }

@@ -78,8 +78,6 @@ impl Connection {
             && !self.session.caller.is_in_exec
             && let Some(timeout) = blocking.command.timeout()
         {
-            let _in_use =
-                self.session.front_end().config.metrics.old_use.while_waiting(self.session.caller.db);
             self.write().await?;
             tried = self.wait_and_try(&mut blocking, ticket, begun, timeout).await?;
         }

@@ -174,7 +174,9 @@ impl Connection {
         if self.numbering.is_none() && LOW_NUMBERS.contains(&db) {
             let front_end = self.session.front_end();
             let numbering = Some(front_end.databases.numbering()).filter(|it| *it != Numbering::Undecided)?;
-            front_end.config.metrics.old_use.note(numbering);
+            if numbering.is_old() && self.old_use.is_none() {
+                self.old_use = Some(front_end.config.metrics.old_use.begin());
+            }
             self.numbering = Some(Ok(numbering));
         }
         self.cached_keyspace(db)

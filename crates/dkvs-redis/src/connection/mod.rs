@@ -92,6 +92,8 @@ pub(crate) struct Connection {
     queue: Option<Queue>,
     /// The numbering, cached so that requests that arrive together see the same, and wait for it only once.
     numbering: Option<Result<Numbering, Failure>>,
+    /// Set once the client has used a database from 0 to 15 in the old numbering, which must then not end.
+    old_use: Option<Arc<()>>,
     under_way: VecDeque<UnderWay>,
     stopwatch: Stopwatch,
     sampler: Sampler,
@@ -143,6 +145,7 @@ impl Connection {
             stop,
             queue: None,
             numbering: None,
+            old_use: None,
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
             has_sent_much: false,

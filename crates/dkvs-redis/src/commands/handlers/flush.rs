@@ -80,7 +80,10 @@ pub(super) fn check_flush(right: FlushRight, arguments: &[Bytes]) -> Result<(), 
     }
     match right {
         FlushRight::Granted => Ok(()),
-        FlushRight::NeedsAdmin => Err(Failure::forbidden("flushdb")),
+        FlushRight::NeedsAdmin => Err(Failure::fixed(
+            "NOPERM this user has no permissions to run the 'flushdb' command here. The role write may flush only the \
+             databases 0 to 31 of a new or renumbered cluster",
+        )),
         FlushRight::SwitchedOff => Err(Failure::refused(
             RefusalReason::FlushOff,
             "deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
