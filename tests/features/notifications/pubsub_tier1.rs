@@ -225,6 +225,12 @@ async fn an_unfit_server_sends_its_clients_away_until_no_other_is_better() {
     assert_eq!(switches.ask("PING").await, "[pong, ]");
 
     *servers[0].0.lock().unwrap() = HealthState::Left;
-    let is_refused = async || ask(0, "SUBSCRIBE news").await.starts_with("-MASTERDOWN").then_some(());
+    let is_refused = async || {
+        // A bundle would close the connection instead.
+        let mut client = front_ends[0].connect_as_user().await;
+        client.try_send("SELECT 100\r\nSUBSCRIBE news\r\n").await.ok()?;
+        client.line().await?;
+        client.line().await.filter(|reply| reply.starts_with("-MASTERDOWN"))
+    };
     eventually("a server that gets no messages to say so", is_refused).await;
 }

@@ -52,7 +52,7 @@ impl Drop for EndOnDrop<'_> {
 
 fn run(client: &Path, fleet: &Fleet, directory: &Path, words: &str) -> Output {
     let mut command = Command::new(client);
-    command.current_dir(directory).args(["--timeout", "30s", "--connect", &fleet.address(0).to_string()]);
+    command.current_dir(directory).args(["--connect", &fleet.address(0).to_string()]);
     command.args(words.split(' ')).output().unwrap()
 }
 
@@ -94,7 +94,7 @@ fn upgrade_and_renumber(servers: usize, mode: &str, moved: u8) {
     fleet.start(&fleet.all());
     let (old_client, new_client) = (last_release.join("dkvs-client"), binary("dkvs-client"));
     let succeeds = |client: &Path, fleet: &Fleet, words: &str| {
-        let ran = run(client, fleet, directory, words);
+        let ran = run(client, fleet, directory, &format!("--timeout 30s {words}"));
         assert!(ran.status.success(), "{words} in the mode {mode}: {ran:?}");
     };
     let in_16 = if mode == "bundle" { 3 } else { 2 };
@@ -119,7 +119,7 @@ fn upgrade_and_renumber(servers: usize, mode: &str, moved: u8) {
         }
     });
     runtime.block_on(expect(&front_ends, &old, "after the upgrade"));
-    let refused = run(&new_client, &fleet, directory, "cluster renumber --yes");
+    let refused = run(&new_client, &fleet, directory, "--timeout 30s cluster renumber --yes");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("in the last minute"), "{refused:?}");
 
     runtime.block_on(async {
@@ -131,8 +131,13 @@ fn upgrade_and_renumber(servers: usize, mode: &str, moved: u8) {
     let kept = [(101, 1), (16, in_16), (moved, 3)];
     runtime.block_on(expect(&front_ends, &[&kept[..], &[(0, 0), (1, 0)]].concat(), "after renumber"));
     runtime.block_on(ask(front_ends[0], 0, "SET k four"));
-    let outdated = run(&old_client, &fleet, directory, "backup partial.gz");
-    assert!(String::from_utf8_lossy(&outdated.stderr).contains("upgrade dkvs-client"), "{outdated:?}");
+    // It tries again for ten timeouts. On a busy machine so short a one may end before the refusal.
+    let is_refused = async || {
+        let outdated = run(&old_client, &fleet, directory, "--timeout 300ms backup partial.gz");
+        assert!(!outdated.status.success(), "{outdated:?}");
+        String::from_utf8_lossy(&outdated.stderr).contains("upgrade dkvs-client").then_some(())
+    };
+    runtime.block_on(eventually("the refusal of an old client's backup", is_refused));
     succeeds(&new_client, &fleet, "backup new.gz");
 
     for (file, lengths) in [("old.gz", &old[..]), ("new.gz", &[&kept[..], &[(0, 4), (1, 0)]].concat())] {

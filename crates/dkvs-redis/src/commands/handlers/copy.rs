@@ -11,7 +11,7 @@ use crate::commands::spec::{Answer, CallContext};
 use crate::keyspace::databases;
 
 const BEYOND_BUNDLE: Failure = Failure::of(
-    FailureKind::Refused(RefusalReason::Unsupported),
+    FailureKind::Refused(RefusalReason::Limit),
     "ERR DKVS does not copy a key to another database: leave out DB, or read the value and write it there",
 );
 
