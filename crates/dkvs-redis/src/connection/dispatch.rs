@@ -55,7 +55,8 @@ impl Connection {
             if spec.while_draining == WhileDraining::Closes {
                 return Err(End::Asked);
             }
-            if let Some(failure) = reason.refusal(spec.while_draining) {
+            let is_first = matches!(self.session.client.about().command, "NULL" | "auth" | "hello");
+            if let Some(failure) = reason.refusal(spec.while_draining, is_first) {
                 return self.reject(Some(spec), failure).await;
             }
         }

@@ -109,15 +109,18 @@ impl Reason {
     }
 
     /// The error for a command, unless it runs all the same.
-    pub(crate) fn refusal(self, command: WhileDraining) -> Option<Failure> {
+    ///
+    /// `is_first` means that the connection has at most authenticated before.
+    pub(crate) fn refusal(self, command: WhileDraining, is_first: bool) -> Option<Failure> {
         let is_alone = matches!(self, Self::CutOff | Self::Outside(_));
         let fails = command == WhileDraining::Fails || command == WhileDraining::FailsIfAlone && is_alone;
         if !fails {
             return None;
         }
-        // In a bundle an outage closes the connection. But a health check needs the reason, and is in database 0 too.
-        let kind =
-            if command == WhileDraining::Fails { FailureKind::Invalid } else { FailureKind::Unavailable };
+        // In a bundle an outage closes the connection. But a proxy's health check needs the reason, and is in database
+        // 0 too.
+        let is_health_check = command == WhileDraining::Fails && is_first;
+        let kind = if is_health_check { FailureKind::Invalid } else { FailureKind::Unavailable };
         Some(Failure::new(kind, format!("MASTERDOWN this server {self}: use another one")))
     }
 }
