@@ -12,7 +12,6 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{Child, Descriptor, Page, PageIds, key_of};
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 
 use super::collections::parse;
 use super::pages::Owner;
@@ -147,12 +146,7 @@ fn batches() -> impl Strategy<Value = Vec<Vec<(Vec<Step>, bool)>>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 16,
-        rng_seed: RngSeed::Fixed(1),
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
     fn a_bundle_answers_like_a_map_of_values(batches in batches(), entries_max in 2..6_usize) {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use dkvs_core::register::{ANSWER_LEN_MAX, Kind, VALUE_LEN_MAX, Value};
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 
 use super::strings::{NOT_INTEGER, WRONG_TYPE, shown};
 use dkvs_commands::{Class, Collection, Command, ParseError, Reply, SeveralKeys, Slot, StreamRead};
@@ -220,9 +219,7 @@ fn run_lawfully(command: &Command, value: Option<Value>) -> Option<Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 500, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
     fn commands_keep_values_well_formed_and_survive_junk(

@@ -8,7 +8,6 @@ use dkvs_commands::tree::{PageLimits, PageMap, PageSource};
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Page, PageId};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::bundles::{Database, run};
 
@@ -46,12 +45,7 @@ fn compare(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 16,
-        rng_seed: RngSeed::Fixed(1),
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
     fn a_comparison_finds_exactly_the_wanted_keys_that_were_written_or_deleted(

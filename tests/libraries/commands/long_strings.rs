@@ -7,7 +7,6 @@ use dkvs_core::register::{Kind, SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_
 use dkvs_proto::page::Descriptor;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 
 use super::collections::parse;
 use super::pages::{Owner, prepare};
@@ -36,9 +35,7 @@ fn with_tiny_pages(entries_max: usize) -> Owner {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 40, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
     fn servers_and_transactions_answer_as_on_a_flat_string(commands in commands(), entries_max in 2..5_usize) {

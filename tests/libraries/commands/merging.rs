@@ -10,7 +10,6 @@ use dkvs_core::register::{Kind, Value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 
 /// Commands are 10 ms apart, so none runs in the last millisecond of these TTLs.
 const LINES: &str = "GET; SET 10; SET text; SET 7 PX 25; DEL; TYPE; INCR; DECRBY 5; INCRBY 9223372036854775800; \
@@ -101,7 +100,7 @@ fn a_new_counter_does_not_bring_back_a_string_that_an_expired_set_has_hidden() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(1_000) })]
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
     fn with_one_coordinator_replies_and_values_are_those_of_a_register(lines in vec(line(), 1..40)) {

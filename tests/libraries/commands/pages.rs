@@ -10,7 +10,6 @@ use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageIds, reachable, total_len};
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 
 use super::bulks;
 use super::collections::parse;
@@ -137,9 +136,7 @@ fn commands() -> impl Strategy<Value = Vec<Command>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 150, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
     fn servers_and_transactions_answer_as_on_a_flat_value(commands in commands(), entries_max in 2..6_usize) {

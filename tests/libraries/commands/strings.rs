@@ -5,7 +5,6 @@ use dkvs_core::register::state::Reading;
 use dkvs_core::register::{ANSWER_LEN_MAX, Kind, VALUE_LEN_MAX, Value};
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 
 use dkvs_commands::{Class, Command, CommandError, Item, ParseError, Reply, Shape, Slot, double_text};
 
@@ -284,9 +283,7 @@ fn commands() -> impl Strategy<Value = Option<Command>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 1_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
     fn commands_survive_encoding_and_keep_to_their_class(

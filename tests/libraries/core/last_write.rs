@@ -136,7 +136,7 @@ fn play(steps: &[Step]) -> (Option<u64>, u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(3_000))]
 
     #[test]
     fn the_last_write_had_not_ended_when_another_began(steps in prop::collection::vec(step(), 0..24)) {

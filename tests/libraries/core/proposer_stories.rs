@@ -9,7 +9,6 @@ use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::{Acceptors, Group};
 use dkvs_core::ring::servers::ServerIndex;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 const A: ServerIndex = ServerIndex::new(0);
 const B: ServerIndex = ServerIndex::new(1);
@@ -306,9 +305,7 @@ impl<'a> World<'a> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 400, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
-    })]
+    #![proptest_config(ProptestConfig::with_cases(400))]
 
     /// Messages are lost, duplicated and reordered, and all three servers propose.
     #[test]

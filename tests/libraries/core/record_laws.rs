@@ -16,11 +16,6 @@ use proptest::sample::Index;
 const REPLICAS: usize = 3;
 const KEY: &[u8] = b"the key";
 
-/// So many cases. A failing one is printed and not kept: proptest finds no place for its file beside these tests.
-fn cases(cases: u32) -> ProptestConfig {
-    ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
-}
-
 /// The context of a put.
 #[derive(Clone, Debug)]
 enum Seen {
@@ -176,7 +171,7 @@ fn dots(record: &Record) -> BTreeSet<Dot> {
 }
 
 proptest! {
-    #![proptest_config(cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
     fn merge_is_commutative_associative_and_idempotent([a, b, c] in three_records()) {

@@ -25,11 +25,6 @@ fn ports(ring: &Ring, list: &[ServerIndex]) -> Vec<u16> {
     names(ring, list).into_iter().map(ServerName::port).collect()
 }
 
-/// So many cases. A failing one is printed and not kept: proptest finds no place for its file beside these tests.
-fn cases(cases: u32) -> ProptestConfig {
-    ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
-}
-
 /// The walk as it is told, one node after the other.
 fn plain_walk(ring: &Ring, partition: Partition) -> Vec<ServerIndex> {
     let (before, from): (Vec<Node>, Vec<Node>) =
@@ -242,7 +237,7 @@ fn telling_partitions(ring: &Ring) -> impl Iterator<Item = Partition> {
 }
 
 proptest! {
-    #![proptest_config(cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn the_table_is_the_plain_walk_where_walks_begin(ring in any_ring()) {
@@ -309,7 +304,7 @@ proptest! {
 
 proptest! {
     // Each case asks the plain walk about all 65,536 partitions.
-    #![proptest_config(cases(12))]
+    #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
     fn the_table_is_the_plain_walk_for_every_partition(ring in any_ring()) {
@@ -334,7 +329,7 @@ mod growth {
     }
 
     proptest! {
-        #![proptest_config(cases(16))]
+        #![proptest_config(ProptestConfig::with_cases(16))]
 
         /// Lists before are the lists after without the newcomer. So a key's owners after are owners before or the
         /// newcomer, for every n, and nothing moves between servers that stayed.

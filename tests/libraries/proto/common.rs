@@ -32,12 +32,6 @@ use proptest::prelude::*;
 use super::parts::{ballot, bytes, compare, hash, list, number, op, refusal, ring, server, text, token};
 use super::register_messages;
 
-/// So many cases. A failing one is printed and not kept: proptest finds no place for its file beside these
-/// tests.
-pub(crate) fn cases(cases: u32) -> ProptestConfig {
-    ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
-}
-
 fn actor() -> impl Strategy<Value = Actor> {
     // Few actors, so that some dots share one.
     (0..4_u64, 1..4_u32).prop_map(|(incarnation, epoch)| Actor { incarnation: incarnation << 60, epoch })

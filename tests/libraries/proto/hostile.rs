@@ -23,7 +23,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use siphasher::sip::SipHasher24;
 
-use super::common::{answer, cases, record, request};
+use super::common::{answer, record, request};
 use super::register_messages::accepted;
 
 /// The head of a register's state, without its checksum.
@@ -112,7 +112,7 @@ fn with_checksum(body: &[u8]) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(cases(4_000))]
+    #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     #[test]
     fn any_bytes_are_survived(bytes in any::<Vec<u8>>()) {
@@ -153,6 +153,8 @@ proptest! {
     fn a_corrupted_context_is_refused_or_is_exactly_what_was_read(record in record(), edits in corruption()) {
         let token = ContextKeys::open().encode(b"k", record.vv());
         let body = corrupted(token[..token.len().saturating_sub(8)].to_vec(), &edits);
+        // These versions are the contexts of puts, which `encode` does not make.
+        prop_assume!(!matches!(body.first(), Some(3 | 4)));
         let bytes = with_checksum(&body);
         if let Ok(read) = ContextKeys::open().decode(b"k", &bytes) {
             prop_assert_eq!(ContextKeys::open().encode(b"k", &read).to_vec(), bytes);

@@ -9,7 +9,7 @@ use dkvs_proto::register::{Accepted, Head};
 use dkvs_proto::{codec, record as layout};
 use proptest::prelude::*;
 
-use super::common::{answer, cases, record, request, vector};
+use super::common::{answer, record, request, vector};
 use super::register_messages::{ballot, state};
 
 const KINDS: [Kind; 12] = [
@@ -28,7 +28,7 @@ const KINDS: [Kind; 12] = [
 ];
 
 proptest! {
-    #![proptest_config(cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
     fn a_message_is_encoded_within_its_length_and_no_less(request in request(), answer in answer()) {
