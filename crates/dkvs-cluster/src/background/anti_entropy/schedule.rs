@@ -10,6 +10,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::repair::Compare;
 use dkvs_replica::RecordKind;
 use dkvs_replica::anti_entropy::AntiEntropy;
+use futures::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -46,9 +47,8 @@ pub(crate) struct AntiEntropySchedule {
 pub(crate) async fn repair_older_copy(owners: Rc<Owners>, schedules: Vec<Rc<AntiEntropySchedule>>) {
     loop {
         if owners.replica.check_up_to_date().is_err() {
-            for schedule in &schedules {
-                schedule.complete_round().await;
-            }
+            // No read counts this server meanwhile, so a peer that is busy or down must not hold up the others.
+            join_all(schedules.iter().map(|schedule| schedule.complete_round())).await;
             owners.replica.note_repaired();
         }
         sleep(RETRY).await;
