@@ -125,21 +125,32 @@ impl Summary {
         self.databases.iter().map(|(db, keys)| (self.header.number(Keyspace::stored(*db)), *keys)).collect()
     }
 
-    pub fn rows(&self) -> Vec<Vec<String>> {
-        let by_database = self
-            .by_number()
+    /// Lists the databases of one kind, such as `3 in database 0, 1 in database 2`. `None` if the file has none.
+    fn listed(&self, is_wanted: impl Fn(Keyspace) -> bool) -> Option<String> {
+        let databases = self.databases.iter().map(|(db, keys)| (Keyspace::stored(*db), *keys));
+        let by_number: BTreeMap<_, _> = databases
+            .filter(|(keyspace, _)| is_wanted(*keyspace))
+            .map(|(keyspace, keys)| (self.header.number(keyspace), keys))
+            .collect();
+        let parts: Vec<_> = by_number
             .into_iter()
-            .map(|(number, keys)| format!("{} in database {number}", grouped(keys)));
-        let registers = match (self.header.registers_left_out, self.databases.is_empty()) {
-            (true, _) => "left out, because the cluster had no majority".into(),
-            (false, true) => "0".into(),
-            (false, false) => by_database.collect::<Vec<_>>().join(", "),
+            .map(|(number, keys)| format!("{} in database {number}", grouped(keys)))
+            .collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
+
+    /// The table for people. It has rows only for the kinds of keys that the file has.
+    pub fn rows(&self) -> Vec<Vec<String>> {
+        let keys = match self.keys {
+            0 => Some("0".into()),
+            _ => self.listed(|keyspace| matches!(keyspace, Keyspace::Bundle(_))),
         };
-        let keys = format!(
-            "{}, {} with siblings",
-            grouped(self.keys - self.registers()),
-            grouped(self.with_siblings)
-        );
+        let registers = self.listed(|keyspace| matches!(keyspace, Keyspace::Registers(_)));
+        let quorum_keys = match self.keys - self.registers() {
+            0 => None,
+            count => Some(format!("{}, {} with siblings", grouped(count), grouped(self.with_siblings))),
+        };
+        let left_out = "bundles and registers, because the cluster had no majority";
         let bytes =
             format!("{} of keys and values, {} in the file", grouped(self.bytes), grouped(self.file_bytes));
         let servers = &self.header.servers;
@@ -147,9 +158,11 @@ impl Summary {
             format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
         let old_numbering = self.header.numbering().filter(|numbering| numbering.is_old());
         let rows = [
-            ("quorum keys", Some(keys)),
+            ("keys", keys),
+            ("quorum keys", quorum_keys),
             ("items", (self.items > 0).then(|| format!("{} of those", grouped(self.items)))),
-            ("registers", Some(registers)),
+            ("registers", registers),
+            ("left out", self.header.registers_left_out.then(|| left_out.into())),
             ("bytes", Some(bytes)),
             ("cluster", (!servers.is_empty()).then_some(cluster)),
             (

@@ -39,6 +39,26 @@ fn a_restore_replaces_whole_bundles_and_only_with_consent() {
 }
 
 #[test]
+fn the_keys_of_bundles_are_called_keys() {
+    let cluster = lone_server();
+    cluster.redis(&["SELECT 2", "MSET a 1 b 2 c 3 d 4"]);
+    let backup = cluster.run("backup saved");
+    cluster.redis(&["SELECT 2", "DEL a b c d"]);
+    let verify = cluster.run("verify saved");
+    let plan = cluster.run("restore --dry-run saved");
+    let import = cluster.run("import saved");
+    for (ran, expected) in [
+        (backup, "4 keys in "),
+        (verify, "4 in database 2"),
+        (plan, "\"a\" in database 2"),
+        (import, "4 keys in "),
+    ] {
+        let text = format!("{}{}", ran.text(), ran.stderr);
+        assert!(text.contains(expected) && !text.contains("register") && !text.contains("quorum"), "{ran:?}");
+    }
+}
+
+#[test]
 fn placeholders_and_expired_keys_are_left_out() {
     let cluster = lone_server();
     cluster.redis(&["SELECT 16", "WATCH absent"]);

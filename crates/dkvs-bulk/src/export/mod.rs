@@ -45,8 +45,11 @@ struct Exported {
     with_siblings: u64,
     /// Items among the keys.
     items: u64,
-    /// Registers among the keys. `null` if they were left out.
+    /// Registers and keys of bundles among the keys. `null` if they were left out.
     registers: Option<u64>,
+    /// Keys of bundles among `registers`. Text for people does not call them registers.
+    #[serde(skip)]
+    bundled: u64,
     has_resumed: bool,
     /// When the first run began, in milliseconds since the Unix epoch.
     started: u64,
@@ -183,6 +186,7 @@ impl Export {
                 exported.with_siblings += with_siblings;
                 exported.items += if section == Section::Items { keys } else { 0 };
                 registers += if section.db().is_some() { keys } else { 0 };
+                exported.bundled += if section.is_bundle() { keys } else { 0 };
                 progress.update(before * PARTITIONS + done, || format!("{} keys", grouped(exported.keys)));
                 write(&bytes)
             };
@@ -203,7 +207,7 @@ impl Export {
 impl Exported {
     fn in_words(&self) -> String {
         let more = if self.has_resumed { " more" } else { "" };
-        let registers = self.registers.unwrap_or(0);
+        let registers = self.registers.map_or(0, |registers| registers - self.bundled);
         let parts = [(self.with_siblings, "with siblings"), (self.items, "items"), (registers, "registers")];
         let parts = parts.iter().filter(|(count, _)| *count > 0);
         let parts: String =

@@ -25,8 +25,11 @@ struct Imported {
     /// Keys in the file, items and registers included.
     keys: u64,
     written: u64,
-    /// Registers among the written keys.
+    /// Registers and keys of bundles among the written keys.
     registers: u64,
+    /// Keys of bundles among `registers`. Text for people does not call them registers.
+    #[serde(skip)]
+    bundled: u64,
     /// Registers that had a value already.
     registers_skipped: u64,
     /// Keys whose values became siblings of values that the cluster already had.
@@ -252,6 +255,7 @@ impl Imported {
             Ok(added) => {
                 self.written += added;
                 self.registers += added;
+                self.bundled += added;
                 self.known += bundle.key_count - added;
             }
             Err(Error::Cluster(error)) if is_refusal(&error) => {
@@ -268,7 +272,7 @@ impl Imported {
     fn in_words(&self) -> String {
         let mut text = format!("{} keys in {:.1} s", grouped(self.written), self.seconds);
         for (count, one, many, rest) in [
-            (self.registers, "of them is a register", "of them are registers", ""),
+            (self.registers - self.bundled, "of them is a register", "of them are registers", ""),
             (self.beside, "now has", "now have", " siblings, because the cluster had other values"),
             (self.known, "was", "were", " there already"),
             (

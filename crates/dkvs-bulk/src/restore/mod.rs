@@ -68,7 +68,9 @@ impl Restore {
         let summary = archive.verify().await?;
         let only = number.map(|number| section_of(number, &summary, prefix.is_some())).transpose()?;
         if summary.header.registers_left_out && only.is_some_and(|only| only != Section::Keys) {
-            return Err(archive.bad("it was made without registers, so --db has nothing to restore").into());
+            return Err(archive
+                .bad("it was made without bundles and registers, so --db has nothing to restore")
+                .into());
         }
         let mut restore =
             Self { prefix, only, new_numbering: None, archive, summary, cluster: cluster.await? };

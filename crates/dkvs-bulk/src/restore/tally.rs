@@ -33,7 +33,10 @@ pub struct Tally {
 struct Group {
     /// The number of keys, including registers.
     keys: u64,
+    /// The number of registers, including the keys of bundles.
     registers: u64,
+    /// The number of keys of bundles. Text for people does not call them registers.
+    bundled: u64,
     names: Vec<Name>,
 }
 
@@ -148,6 +151,7 @@ impl Group {
     fn add(&mut self, name: Name) {
         self.keys += 1;
         self.registers += u64::from(name.db().is_some());
+        self.bundled += u64::from(name.section().is_bundle());
         // The examples are the first names in the file's order, so that a dry run and the restore show the same ones.
         let index = self.names.partition_point(|other| *other < name);
         self.names.insert(index, name);
@@ -158,8 +162,9 @@ impl Group {
         let mut text = self.names.iter().map(|name| shown(name, numbering)).collect::<Vec<_>>().join(", ");
         if self.keys > self.names.len() as u64 {
             text.push_str(", ...");
-            if self.registers > 0 {
-                text.push_str(&format!(" (registers: {})", grouped(self.registers)));
+            let registers = self.registers - self.bundled;
+            if registers > 0 {
+                text.push_str(&format!(" (registers: {})", grouped(registers)));
             }
         }
         text
