@@ -211,7 +211,7 @@ async fn a_transaction_is_one_step_or_has_no_effect() {
     let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
     let refused = [
         (100, "SET a 1; SET b 1", "these commands cannot be one step"),
-        (100, "SET a 1; EXPIRE a 100", "these commands cannot be one step"),
+        (100, "SET a 1; EXPIRE a 100", "these commands cannot be one step in this database: use a database"),
         (100, "GET a; GET b", "these commands cannot be one step"),
         (101, "INCR a; INCR b", "these commands cannot be one step"),
         (101, "INCR a; DBSIZE", "these commands cannot be one step"),
@@ -269,6 +269,7 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         ("SELECT 100; WATCH a b".into(), "WATCH/several_keys"),
         ("WATCH a; MULTI; SET b 1; EXEC".into(), "EXEC/several_keys"),
         ("RENAME a b".into(), "RENAME/several_keys"),
+        ("SELECT 16; COPY a z DB 17".into(), "COPY/several_keys"),
         ("FLUSHDB".into(), "FLUSHDB/flush_off"),
         ("SETRANGE a 67108864 x".into(), "SETRANGE/limit"),
         (format!("MULTI; GET a; RPUSH a {huge}; EXEC"), "RPUSH/limit"),

@@ -138,7 +138,7 @@ function showRegisters(reports, hasRegisters, db0, stopped) {
   const most = counts => [...counts].sort((a, b) => b[1] - a[1]).map(([command, count]) => `${command} ${short(count)}×`);
   const oldDb0 = { quorum: 'quorum keys', atomic: 'registers', bundle: 'the bundle of database 16' }[db0];
   const useBundle = `Use a database from ${oldDb0 ? 16 : 0} to 31`;
-  const cures = { quorum_keys: useBundle, several_keys: useBundle,
+  const cures = { quorum_keys: useBundle, several_keys: `${useBundle}, the same one for all keys of a step`,
     limit: 'Too large, so nothing was changed', flush_off: 'Set redis_flush', unsupported: 'Not in DKVS' };
   const some = list => [...list.slice(0, PAIRS_SHOWN), ...list.length > PAIRS_SHOWN ? [`${list.length - PAIRS_SHOWN} more`] : []];
   $('registers').replaceChildren(

@@ -10,7 +10,7 @@ use super::register::RefusedCommand;
 pub enum RefusalReason {
     /// The command needs a register or a bundle, and its database has quorum keys.
     QuorumKeys,
-    /// The command needs several keys in one step.
+    /// The command needs a step that only a bundle runs, as with several keys, or a step across databases.
     SeveralKeys,
     /// The command exceeds a limit, such as the length of a value.
     Limit,
@@ -42,15 +42,20 @@ impl RefusalReason {
 
     /// The cause, and what the operator can do.
     #[must_use]
-    pub fn advice(self) -> &'static str {
+    pub fn advice(self) -> String {
         match self {
-            Self::QuorumKeys | Self::SeveralKeys => USE_BUNDLE,
-            Self::Limit => {
+            Self::QuorumKeys => USE_BUNDLE.into(),
+            Self::SeveralKeys => format!("keep the keys of one step in the same database, and {USE_BUNDLE}"),
+            Self::Limit => String::from(
                 "a script ran too long, or something was too large, such as an element or message above 8 MiB, \
-                 a string above 64 MiB, a collection near 1 GiB or a bundle near 32 GiB. That key keeps its old value"
+                 a string above 64 MiB, a collection near 1 GiB or a bundle near 32 GiB. That key keeps its old value",
+            ),
+            Self::FlushOff => {
+                "no key was deleted. To allow that, set redis_flush = true on all servers".into()
             }
-            Self::FlushOff => "no key was deleted. To allow that, set redis_flush = true on all servers",
-            Self::Unsupported => "DKVS lacks that command or option, so this part of the program needs Redis",
+            Self::Unsupported => {
+                "DKVS lacks that command or option, so this part of the program needs Redis".into()
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Class, Command};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_proto::message::edit::COMMANDS_MAX;
-use dkvs_proto::message::refused::RefusalReason;
+use dkvs_proto::message::refused::{RefusalReason, USE_BUNDLE};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::jobs::{Done, Job, Procedure, Watched};
@@ -285,10 +285,12 @@ impl Connection {
                 Err(failure) => return failure,
             }
         }
-        Failure::several_keys(match watched {
-            Some(_) => "after WATCH all commands must have the watched key",
-            None => "these commands cannot be one step in this database",
-        })
+        if watched.is_some() {
+            return Failure::several_keys("after WATCH all commands must have the watched key");
+        }
+        // Among quorum keys, even commands with the same key may not be one step.
+        let text = format!("these commands cannot be one step in this database: {USE_BUNDLE}");
+        Failure::refused(RefusalReason::SeveralKeys, text)
     }
 
     /// Runs commands of which at most one has keys.

@@ -11,7 +11,7 @@ use crate::commands::spec::{Answer, CallContext};
 use crate::keyspace::databases;
 
 const BEYOND_BUNDLE: Failure = Failure::of(
-    FailureKind::Refused(RefusalReason::Limit),
+    FailureKind::Refused(RefusalReason::SeveralKeys),
     "ERR DKVS does not copy a key to another database: leave out DB, or read the value and write it there",
 );
 
