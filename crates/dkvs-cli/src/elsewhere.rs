@@ -42,7 +42,7 @@ pub(crate) struct Namesakes {
 impl Namesakes {
     /// Searches all spaces other than `except`. For an item, it searches for the partition key.
     pub(crate) async fn everywhere(client: &Client, key: &Bytes, except: Option<Space>) -> Self {
-        let mut spaces = spaces_in_use(client).await;
+        let mut spaces = spaces_in_use(client, search_time(client)).await;
         spaces.retain(|space| Some(*space) != except);
         let name =
             ItemName::of(key).map_or_else(|| key.clone(), |item| Bytes::copy_from_slice(item.partition_key));
@@ -144,8 +144,17 @@ pub(crate) async fn missing_key(got: Box<Got>, client: &Client, key: &Bytes, com
 
 /// After a `delete`, tells a person of a key with that name that it has not reached, such as one of Redis clients.
 pub(crate) async fn note_left(client: &Client, key: &Bytes, common: &Common) {
-    if is_for_person(common) {
-        Namesakes::nearby(client, key).await.note(common);
+    if !is_for_person(common) {
+        return;
+    }
+    let time = brief_search_time(client);
+    let mut spaces = spaces_in_use(client, time).await;
+    spaces.retain(|space| *space != Space::Keys);
+    let left = Namesakes::search(client, key, &spaces, time).await;
+    match left.found.len() {
+        0 => {}
+        1 => note(&format!("another key with this name was not deleted:\n{}", left.hint(common))),
+        _ => note(&format!("other keys with this name were not deleted:\n{}", left.hint(common))),
     }
 }
 
@@ -201,7 +210,8 @@ pub(crate) async fn note_other_spaces(
         let first = timeout(time, dkvs_browse::Browser::new(client, space).names().next()).await;
         matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, client.numbering(), common))
     };
-    let others = spaces_in_use(client).await.into_iter().filter(|space| *space != listed);
+    let others =
+        spaces_in_use(client, search_time(client)).await.into_iter().filter(|space| *space != listed);
     let commands = join_all(others.map(command_if_used)).await;
     let commands: Vec<_> = commands.into_iter().flatten().collect();
     if !commands.is_empty() {
@@ -209,16 +219,16 @@ pub(crate) async fn note_other_spaces(
     }
 }
 
-/// The spaces that may have keys.
-async fn spaces_in_use(client: &Client) -> Vec<Space> {
+/// The spaces that may have keys. `numbering_time` limits the wait for the cluster's numbering.
+async fn spaces_in_use(client: &Client, numbering_time: Duration) -> Vec<Space> {
     let time = brief_search_time(client).min(COUNTS_TIME_MAX);
-    learn_numbering(client, search_time(client)).await;
+    learn_numbering(client, numbering_time).await;
     let databases = client.driver().databases_with_keys(time).await;
     [Space::Keys, Space::Items].into_iter().chain(databases.into_iter().map(Space::from)).collect()
 }
 
 /// A client that has its ring from a file may not know the numbering yet.
-async fn learn_numbering(client: &Client, time: Duration) {
+pub(crate) async fn learn_numbering(client: &Client, time: Duration) {
     if client.numbering() == Numbering::Undecided {
         let _is_latest = timeout(time, client.refresh()).await;
     }

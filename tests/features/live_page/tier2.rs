@@ -55,6 +55,7 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     page.wait_for("document.getElementById('owners').textContent.includes('string of 4')");
     assert_eq!(page.value("location.search + location.hash"), "?db=103&q=color#color");
     page.wait_for("/3 of 3 servers.*[23] values/.test(document.getElementById('registers').textContent)");
+    page.wait_for("document.getElementById('registers-title').textContent.startsWith('Redis databases')");
 
     // While the page's rounds hang, only the poll of the opened key can bring the new value.
     page.value(

@@ -32,6 +32,8 @@ fn a_key_of_a_redis_client_is_found_and_counted_under_its_own_number() {
     cluster.run("get k").says(1, "database 0. Read it with:\n  redis-cli -n 0 GET k\n");
     cluster.run("keys --db 0 k").is(0, "k\n", "");
     cluster.run("keys --db 16").is(0, "", "");
+    cluster.run("explain --db 0 nope").says(0, "database 0 has no key \"nope\"");
+    assert!(!cluster.run("explain --db 0 k").stderr.contains("has no key"));
 
     let status = until(&cluster, "status", |ran| cell(ran, "SERVER", "KEYS") == Some("2"));
     assert_eq!(cell(&status, "SERVER", "REGISTERS"), Some("0"), "{status:?}");

@@ -32,7 +32,7 @@ fn a_listing_takes_a_pattern_and_still_a_prefix() {
     assert_eq!(cluster.run("keys --long --json user:?:n*").json()["key"], "user:2:name");
     let refused = cluster.run("get --db 16 k");
     assert!(
-        refused.stderr.contains("redis-cli -n 1 GET") && !refused.stderr.contains("durability"),
+        refused.stderr.contains("redis-cli -n N GET") && !refused.stderr.contains("durability"),
         "{refused:?}"
     );
 }

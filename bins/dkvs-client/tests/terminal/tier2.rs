@@ -111,6 +111,7 @@ fn the_prompt_runs_operations_until_ctrl_d() {
         ("register add --db 3 visits", "OK 1\r\n"),
         ("get visits", "  dkvs-client register get --db 3 visits\r\n"),
         ("register get visits", "  dkvs-client register get --db 3 visits\r\n"),
+        ("delete visits", "was not deleted:\r\n\"visits\" is a "),
     ] {
         terminal.types(&format!("{line}\r"));
         terminal.until(answer);

@@ -433,8 +433,8 @@ fn explain_db(mut error: clap::Error) -> clap::Error {
     if matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(argument)) if argument == "--db")
     {
         let tips = [
-            "for a register in the namespace 1: dkvs-client register get --db 1 KEY",
-            "for a string in a Redis database: redis-cli -n 1 GET KEY",
+            "for a string in the Redis database N: redis-cli -n N GET KEY",
+            "for a register in the namespace N: dkvs-client register get --db N KEY",
             "to find any key, and the command that reads it: dkvs-client explain KEY",
         ];
         error.remove(ContextKind::SuggestedArg);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dkvs::register::{BUNDLES, Ballot, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
 use dkvs_browse::Space;
-use dkvs_bulk::terminal::{note, one_line};
+use dkvs_bulk::terminal::{escaped, note, one_line};
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::utc;
 use dkvs_json::AcceptorJson;
@@ -85,6 +85,9 @@ pub(super) async fn run(
             out.finish()?;
             if is_bundle {
                 note(&format!("database {db} is a bundle: this one register holds all its keys"));
+                if kinds.is_missing_in(Space::Database(stored)) {
+                    note(&format!("database {db} has no key \"{}\"", escaped(key)));
+                }
             }
             for error in errors() {
                 note(&one_line(&error.to_string()));

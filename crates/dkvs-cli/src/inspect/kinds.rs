@@ -39,6 +39,11 @@ impl Kinds {
         self.namesakes.kind_in(Space::Keys)
     }
 
+    /// Whether the search has shown that `space` has no such key.
+    pub(super) fn is_missing_in(&self, space: Space) -> bool {
+        self.has_found_all() && self.namesakes.kind_in(space).is_none()
+    }
+
     pub(super) fn note(&self, common: &Common) {
         self.namesakes.note(common);
         if self.has_skipped_own {
@@ -50,9 +55,10 @@ impl Kinds {
     }
 
     pub(super) fn json(&self, common: &Common) -> KindsJson {
-        KindsJson {
-            found: self.namesakes.json(common),
-            found_all: self.namesakes.is_complete && !self.has_skipped_own,
-        }
+        KindsJson { found: self.namesakes.json(common), found_all: self.has_found_all() }
+    }
+
+    fn has_found_all(&self) -> bool {
+        self.namesakes.is_complete && !self.has_skipped_own
     }
 }
