@@ -320,4 +320,14 @@ async fn keygen_makes_a_limited_credential_which_makes_no_backup() {
         assert!(!refused.status.success() && text.contains("limited to --db 1,100"), "{arguments}: {text}");
     }
     assert!(!path.join("own").exists());
+
+    assert!(client(&line, "keys").status.success());
+    for arguments in ["keys", "keys --partitions", "keys --db 101", "largest", "dump-ring"] {
+        let refused = client(&limited("1,2"), arguments);
+        let text = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            refused.status.code() == Some(4) && text.contains("limited to --db 1,2"),
+            "{arguments}: {text}"
+        );
+    }
 }

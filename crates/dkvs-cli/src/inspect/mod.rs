@@ -39,7 +39,7 @@ use tokio::time::timeout;
 
 use self::status::Waited;
 use crate::args::{Common, InspectOp};
-use crate::connect::{Cluster, require_admin};
+use crate::connect::{Cluster, require_admin, require_all_databases, require_space};
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
@@ -56,6 +56,9 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     if let InspectOp::Status { .. } | InspectOp::Top | InspectOp::Explain { .. } = op {
         require_admin(common)?;
+    }
+    if let InspectOp::Largest { db: None, .. } = op {
+        require_all_databases(common, "'largest' without --db, as it works on all databases")?;
     }
     if let (InspectOp::Top, Format::Text | Format::Raw) = (op, out.format()) {
         let timeout = common.timeout.min(top::ANSWER_TIME);
@@ -74,7 +77,10 @@ pub(crate) async fn run(
         let _is_latest = timeout(REFRESH_TIME_MAX, cluster.client.refresh()).await;
     }
     match op {
-        InspectOp::DumpRing => dump::run(&cluster.client, out).await,
+        InspectOp::DumpRing => {
+            require_space(common, &cluster.client, Space::Keys).await?;
+            dump::run(&cluster.client, out).await
+        }
         InspectOp::Ring { key: None } => ring::nodes(&cluster.client.ring(), out),
         InspectOp::Ring { key: Some(key) } => ring::preference_list(&cluster, key, out),
         InspectOp::Status { .. } => status::run(&cluster.client, waited, out).await,
