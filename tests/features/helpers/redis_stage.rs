@@ -85,6 +85,11 @@ impl Redis {
         Self::with_config(client, StoryMachine::default(), config).await
     }
 
+    /// Reports to these metrics. Its client has not fetched the view yet.
+    pub(crate) fn with_metrics(client: &Client, metrics: Arc<dkvs_redis::Metrics>) -> Self {
+        Self::serve(client, StoryMachine::default(), Config { metrics, ..Config::default() })
+    }
+
     /// The front end in the process of a server. Its client has the letter in lower case.
     pub(crate) async fn at(stage: &Stage, server: char, eviction: Eviction, limits: PageLimits) -> Self {
         let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));

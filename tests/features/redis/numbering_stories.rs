@@ -1,6 +1,7 @@
 //! A cluster chooses the numbering of its databases once, and keeps it until its operator renumbers it.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::Client;
@@ -9,6 +10,7 @@ use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::membership::features::OLDEST_PROTOCOL;
 use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_proto::PROTOCOL;
+use dkvs_redis::Metrics;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
@@ -325,4 +327,40 @@ fn a_bundle_with_two_numbers_is_counted_once_and_its_events_say_16_after_renumbe
         );
         assert_eq!(redis.ask("CONFIG GET notify-keyspace-events").await, "*2 $22 notify-keyspace-events $0");
     });
+}
+
+/// Sends commands to a front end that has just started, and returns whether 0 to 15 are in use two minutes later.
+async fn is_used_long_after(stage: &Stage, commands: &[&str]) -> bool {
+    let metrics = Arc::<Metrics>::default();
+    let mut redis = Redis::with_metrics(&stage.client(), metrics.clone());
+    for command in commands {
+        let reply = redis.ask(command).await;
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+        sleep(LONG).await;
+    }
+    sleep(Duration::from_secs(120)).await;
+    metrics.old_numbers().are_used
+}
+
+#[test]
+fn a_command_that_waits_for_the_numbering_is_a_use_of_its_number() {
+    play(OLD, async |stage| {
+        assert!(is_used_long_after(stage, &["GET k"]).await);
+    });
+}
+
+#[test]
+fn a_connection_uses_a_low_number_until_it_leaves_it() {
+    let subscribe = "SUBSCRIBE __keyspace@0__:k";
+    for (commands, is_used) in [
+        (&["PING", "GET k", "SELECT 101"][..], false),
+        (&["SELECT 1"], true),
+        (&["SELECT 101", "MULTI", "SELECT 1", "GET k", "DISCARD"], false),
+        (&["SELECT 101", subscribe], true),
+        (&[subscribe, "UNSUBSCRIBE"], false),
+    ] {
+        play(OLD, async |stage| {
+            assert_eq!(is_used_long_after(stage, commands).await, is_used, "{commands:?}");
+        });
+    }
 }

@@ -265,3 +265,38 @@ async fn a_server_reports_the_use_of_old_numbers_and_of_no_others() {
     })
     .await;
 }
+
+/// Starts a front end, with the metrics that tell whether its clients use 0 to 15.
+async fn open_with_metrics(cluster: &Cluster) -> (RedisFrontEnd, Arc<Metrics>) {
+    let metrics = Arc::<Metrics>::default();
+    let front_end = open_with(cluster, Config { metrics: metrics.clone(), ..Config::default() }).await;
+    (front_end, metrics)
+}
+
+#[tokio::test]
+async fn a_select_or_a_subscription_that_names_a_low_number_is_a_use_of_it() {
+    let plan = Plan { configure: |config| config.numbering = Numbering::Old(Db0::Bundle), ..Plan::of(1) };
+    let cluster = Cluster::start(plan).await;
+    for (commands, is_use) in [
+        ("PING; INFO; CLIENT LIST; SELECT 99", false),
+        ("SELECT 101", false),
+        ("SELECT 0", true),
+        ("SELECT 15", true),
+        ("MULTI; SELECT 1; EXEC", true),
+        ("SUBSCRIBE news", false),
+        ("SUBSCRIBE __keyevent@16__:set", false),
+        ("SELECT 16; SUBSCRIBE __keyevent@0__:set", true),
+        ("PSUBSCRIBE *", false),
+        ("PSUBSCRIBE __keyevent@*__:expired", false),
+        ("PSUBSCRIBE __keyspace@16__:*", false),
+        ("PSUBSCRIBE __keyspace@0__:*", true),
+        ("PSUBSCRIBE __key*@1__:*", true),
+        ("PSUBSCRIBE __keyspace@[0-3]*", false),
+        ("PSUBSCRIBE __keyspace@[0-3]__*", true),
+    ] {
+        let (front_end, metrics) = open_with_metrics(&cluster).await;
+        let mut client = front_end.connect_as_user().await;
+        client.last(commands).await;
+        assert_eq!(metrics.old_numbers().are_used, is_use, "{commands}");
+    }
+}

@@ -150,4 +150,5 @@ async fn the_setting_corrects_what_a_first_start_without_it_has_recorded_for_dat
         RawClient::connect(redis).await.check(&[("GET last", word)]).await;
         assert!(fleet.terminate(0).success());
     }
+    assert!(fleet.log_since(0, 0).contains("from quorum to bundle"));
 }

@@ -1,14 +1,16 @@
 //! A credential that is limited to some databases reaches no others by HTTP, by DKVS's own protocol, or by
 //! `dkvs-client`.
 
-use std::net::SocketAddr;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use dkvs::{Bytes, Client, ClientConfig, EndpointConfig, Keys, Partition, ServerIndex};
+use dkvs::{Bytes, Client, ClientConfig, EndpointConfig, Keys, Numbering, Partition, ServerIndex};
 use dkvs_auth::Role;
 use dkvs_commands::{Command as RegisterCommand, Reply};
 use dkvs_core::causal::record::OpId;
+use dkvs_core::numbering::Db0;
 use dkvs_core::register::name_of;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List};
@@ -154,6 +156,41 @@ async fn http_serves_only_the_databases_of_the_limit() {
     };
     eventually("all databases are counted", all_are_counted).await;
     assert_eq!(listed(&team), [1, 102]);
+}
+
+#[tokio::test]
+async fn a_renumbering_ends_the_streams_and_long_polls_that_the_limit_no_longer_covers() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path()).await;
+    let admin = server.client(&credential(Role::Admin)).await;
+    let renumber = async |numbering| {
+        admin.renumber(admin.cluster().await.unwrap().view.epoch, numbering).await.unwrap();
+        assert_eq!(admin.await_numbering(numbering).await, []);
+    };
+    let get = |limit: &str, query: &str, header: &str| {
+        let mut stream = TcpStream::connect(server.web).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let headers =
+            format!("host: localhost\r\nconnection: close\r\nauthorization: Bearer {}", limited(limit));
+        let request = format!("GET /v2/registers/1/k{query} HTTP/1.1\r\n{headers}\r\n{header}\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        BufReader::new(stream).lines().map(Result::unwrap)
+    };
+    let is_event = |line: &String| line.starts_with("data:");
+    renumber(Numbering::Old(Db0::Quorum)).await;
+    admin.register(1, "k").set("before").await.unwrap();
+    let tag =
+        get("1", "", "accept: */*").find_map(|line| Some(line.strip_prefix("etag: ")?.to_owned())).unwrap();
+    let mut poll = get("1", "?wait=60", &format!("if-none-match: {tag}"));
+    let mut lost = get("1", "", "accept: text/event-stream");
+    let mut kept = get("101", "", "accept: text/event-stream");
+    assert!(lost.find(is_event).is_some() && kept.find(is_event).is_some());
+
+    renumber(Numbering::Bundles).await;
+    admin.register(1, "k").set("after").await.unwrap();
+    assert_eq!(lost.find(is_event), None);
+    assert_eq!(poll.next().unwrap(), "HTTP/1.1 403 Forbidden");
+    assert!(kept.find(is_event).unwrap().contains("after"));
 }
 
 #[tokio::test]

@@ -6,7 +6,8 @@ use dkvs_core::eviction::{Cache, Eviction};
 use serde_json::{Value, json};
 
 use crate::bundles::helpers::{lone_server, string};
-use crate::helpers::cluster::Cluster;
+use crate::helpers::cluster::{Cluster, client, ran};
+use crate::registers::helpers::until;
 
 fn old_cluster(servers: u16) -> Cluster {
     Cluster::start_configured(servers, servers, Vec::new(), |config| {
@@ -123,7 +124,7 @@ fn a_partial_restore_and_an_import_refuse_keys_that_would_have_no_number() {
     let cluster = old_cluster(1);
     cluster.file("new", &backup_of_three(&lone_server()));
     for command in ["restore --yes --db 1 new", "import new"] {
-        cluster.run(command).says(4, "run 'dkvs-client cluster renumber' first");
+        cluster.run(command).says(4, "old numbering. Run 'dkvs-client cluster renumber' first");
     }
     assert_eq!(numbering_of(&cluster), "quorum");
     cluster.check_redis(&[("SELECT 1; GET k", "nil"), ("SELECT 16; GET k", "sixteen")]);
@@ -154,4 +155,25 @@ fn no_restore_makes_a_cache_of_other_keys() {
     cluster.file("old", &format_6(true));
     cluster.run("restore --yes old").says(4, "would name other keys");
     assert_eq!(numbering_of(&cluster), "own");
+}
+
+#[test]
+fn while_a_server_is_down_only_a_restore_that_keeps_the_numbering_runs() {
+    let mut cluster = old_cluster(3);
+    cluster.run_all(&["put k saved", "backup same", "put k later"]);
+    cluster.file("new", &backup_of_three(&lone_server()));
+    until(&cluster, "cluster renumber --dry-run", |ran| ran.code == 0);
+    cluster.stop_last();
+    // The client waits for the stopped server until its timeout.
+    let run =
+        |words: &str| ran(client(cluster.directory.path()).args(["--timeout", "2s"]).args(words.split(' ')));
+
+    for command in ["restore --yes new", "cluster renumber --yes"] {
+        let refused = run(command);
+        refused.says(4, &format!("cannot reach {}", cluster.names[2]));
+        refused.says(4, "start it, or remove it");
+    }
+    cluster.run("get k").is(0, "OK later\n", "");
+    assert_eq!(run("restore --yes --json same").json()["new_redis_db0"], Value::Null);
+    cluster.run("get k").is(0, "OK saved\n", "");
 }
