@@ -50,6 +50,7 @@ pub use self::{
     export::{Backup, Export},
     format::{Input, name_json},
     import::import,
+    numbers::old_numbers,
     redis::{RedisServer, RedisUrl, TlsFiles, check_redis, import_redis},
     restore::{Pass, Restore, Selection},
     verify::verify,

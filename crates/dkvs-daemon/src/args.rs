@@ -297,7 +297,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) redis: Option<String>,
 
-    /// What Redis database 0 was under release 0.5.0. Only the first start after the upgrade reads it
+    /// What Redis database 0 was under release 0.5.0. The data directory of that release records it
     #[arg(long, value_enum, value_name = "KIND", hide = true)]
     pub(crate) redis_db0: Option<Db0Mode>,
 

@@ -397,7 +397,7 @@ mod tests {
 
         let message = error("no_such_key = 1");
         let (_, known) = message.split_once("known are ").unwrap();
-        // Only the first start after an upgrade reads `redis_db0`, so the file does not offer it.
+        // `redis_db0` is only for the data of an earlier release, so the file does not offer it.
         for key in known.split(", ").filter(|key| *key != "redis_db0") {
             let lines = uncommented.lines().filter(|line| line.starts_with(&format!("{key} = "))).count();
             assert_eq!(lines, 1, "{key} must be in configs/dkvs.toml once");

@@ -83,8 +83,18 @@ impl Data {
         let mut old =
             dir.old_db0(|name| Numbering::named(name).filter(|it| it.is_old())).map_err(with_advice)?;
         // The first start may have lacked the setting.
-        if let Some(db0) = db0.filter(|db0| old.is_some_and(|old| old != Numbering::Old(*db0))) {
+        if let Some(db0) = db0
+            && let Some(Numbering::Old(recorded)) = old
+            && recorded != db0
+        {
             dir.write_old_db0(db0.name()).map_err(with_advice)?;
+            tracing::warn!(
+                %path,
+                "redis_db0 has changed the recorded mode of Redis database 0 from {} to {}. A lone server that was \
+                 never renumbered follows it",
+                recorded.name(),
+                db0.name()
+            );
             old = Some(Numbering::Old(db0));
         }
         Ok(Self::Disk { dir, store, start, numbering: old.unwrap_or(Numbering::Bundles) })

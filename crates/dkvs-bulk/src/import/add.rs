@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling, number_of};
 use crate::has_expired;
 use crate::large::{Payload, fetch, find};
-use crate::numbers::NO_NUMBER;
+use crate::numbers::no_number;
 
 /// The outcome for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,7 +192,7 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
         return Ok(0);
     }
     if cluster.decided_numbering().await?.number(Keyspace::Bundle(db)).is_none() {
-        return Err(Error::refusal(NO_NUMBER));
+        return Err(Error::refusal(no_number(&cluster.client)));
     }
     let mut found = OutgoingBundle::open(cluster, db).await?;
     let mut added = 0;

@@ -11,7 +11,7 @@ use dkvs_core::numbering::LOW_NUMBERS;
 use super::Restore;
 use crate::error::Error;
 use crate::format::{Section, number_of};
-use crate::numbers::{NO_NUMBER, note_number};
+use crate::numbers::{no_number, note_number, old_numbers};
 use crate::terminal::note;
 
 impl Restore {
@@ -37,24 +37,20 @@ impl Restore {
         if !differs || !can_change {
             return Ok(None);
         }
-        self.check_caches().await?;
+        self.check_caches(saved).await?;
         Ok(Some(saved))
     }
 
-    /// Fails if another numbering would let a server evict keys that nobody meant as a cache. A server that is down
-    /// must not prevent a restore.
-    async fn check_caches(&self) -> Result<(), Error> {
-        let client = &self.cluster.client;
-        for entry in client.ring().servers().iter() {
-            if client.old_numbers(&entry.name).await.is_ok_and(|report| report.are_caches) {
-                return Err(Error::NotChanged(format!(
-                    "the backup has another numbering, in which evict_from of {} would name other keys: take the \
-                     databases 0 to 15 out of it, or keep the numbering and restore with --db",
-                    entry.name
-                )));
-            }
-        }
-        Ok(())
+    /// Fails if the numbering `saved` might let a server evict keys that nobody meant as a cache.
+    async fn check_caches(&self, saved: Numbering) -> Result<(), Error> {
+        let reports = old_numbers(&self.cluster.client).await?;
+        let Some((name, _)) = reports.iter().find(|(_, report)| report.are_caches) else { return Ok(()) };
+        // The bundles 0 to 15 of a new backup have no number in a cluster that keeps the old numbering.
+        let other_cure = if saved.is_old() { ", or keep the numbering and restore with --db" } else { "" };
+        Err(Error::NotChanged(format!(
+            "the backup has another numbering, in which evict_from of {name} would name other keys: take the \
+             databases 0 to 15 out of it and restart the server{other_cure}"
+        )))
     }
 
     /// Fails before the first write if some keys would end up without a number. Names the keys that get another one.
@@ -63,7 +59,8 @@ impl Restore {
         for keyspace in self.summary.keyspaces().filter(|keyspace| self.writes_to(*keyspace)) {
             let in_file = header.number(keyspace);
             if self.numbering().number(keyspace).is_none() {
-                return Err(Error::NotChanged(format!("database {in_file} cannot be restored: {NO_NUMBER}")));
+                let reason = no_number(&self.cluster.client);
+                return Err(Error::NotChanged(format!("database {in_file} cannot be restored: {reason}")));
             }
             note_number(keyspace, in_file, self.numbering());
         }

@@ -7,7 +7,6 @@ use dkvs_bulk::terminal::{grouped, note};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::membership::features::NUMBERING_PROTOCOL;
 use dkvs_core::numbering::LOW_NUMBERS;
-use futures::future::try_join_all;
 use serde::Serialize;
 
 use super::change::{begun, epoch_or_dry_run};
@@ -91,10 +90,8 @@ fn plan(moves: &[Move]) -> String {
 
 /// Refuses while a program or a setting would get other keys under its number.
 async fn check_unused(client: &Client) -> Result<(), Failure> {
-    let ring = client.ring();
-    let names = || ring.servers().iter().map(|entry| &entry.name);
-    let reports = try_join_all(names().map(|name| client.old_numbers(name))).await?;
-    let first = |has: fn(&OldNumbers) -> bool| names().zip(&reports).find(|(_, report)| has(report));
+    let reports = dkvs_bulk::old_numbers(client).await?;
+    let first = |has: fn(&OldNumbers) -> bool| reports.iter().find(|(_, report)| has(report));
     if let Some((name, _)) = first(|report| report.are_caches) {
         return Err(Failure::NotChanged(format!(
             "evict_from of {name} names a database from 0 to 15: give it the new number, and restart the server"
@@ -102,12 +99,12 @@ async fn check_unused(client: &Client) -> Result<(), Failure> {
     }
     if let Some((name, _)) = first(|report| report.are_used) {
         return Err(Failure::NotChanged(format!(
-            "a Redis client that has used a database from 0 to 15 is connected to {name}, or was in the last minute: \
-             give its URL the new number or stop it, and wait a minute. CLIENT LIST shows the clients"
+            "a Redis client of {name} uses a database from 0 to 15 or its keyspace events, or did in the last minute: \
+             give its URL and its channels the new number or stop it, and wait a minute. CLIENT LIST shows the clients"
         )));
     }
     // Its clients may not have come back yet.
-    for (name, _) in names().zip(&reports).filter(|(_, report)| report.followed.is_old()) {
+    for (name, _) in reports.iter().filter(|(_, report)| report.followed.is_old()) {
         if client.status(name).await?.uptime_ms < UPTIME_MS_MIN {
             return Err(Failure::NotChanged(format!("{name} has only just started: wait a minute")));
         }

@@ -99,7 +99,7 @@ pub enum AdminRequest {
 pub struct OldNumbers {
     /// The numbering that its Redis front end follows. Undecided if it has none.
     pub followed: Numbering,
-    /// A Redis client that has used one of them is connected, or was so in the last minute.
+    /// A Redis client uses one of them, or did so in the last minute.
     pub are_used: bool,
     /// Its `evict_from` names one of them.
     pub are_caches: bool,

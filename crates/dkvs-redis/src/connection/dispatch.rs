@@ -172,15 +172,27 @@ impl Connection {
 
     /// Like [`Self::keyspace`], but `None` if that would wait or fail.
     pub(super) fn known_keyspace(&mut self, db: u8) -> Option<Keyspace> {
+        self.begin_use(db);
         if self.numbering.is_none() && LOW_NUMBERS.contains(&db) {
             let front_end = self.session.front_end();
             let numbering = Some(front_end.databases.numbering()).filter(|it| *it != Numbering::Undecided)?;
-            if numbering.is_old() && self.old_use.is_none() {
-                self.old_use = Some(front_end.config.metrics.old_use.begin());
-            }
             self.numbering = Some(Ok(numbering));
         }
         self.cached_keyspace(db)
+    }
+
+    /// Records the use of a database from 0 to 15. It ignores the numbering, which may be unknown yet, or change later.
+    fn begin_use(&mut self, db: u8) {
+        if self.old_use.is_none() && LOW_NUMBERS.contains(&db) {
+            self.old_use = Some(self.session.front_end().config.metrics.old_use.begin());
+        }
+    }
+
+    /// Ends that use once neither the selected database nor a queued command can have such a number.
+    pub(super) fn end_use_if_left(&mut self) {
+        if self.queue.is_none() && !LOW_NUMBERS.contains(&self.session.caller.db) {
+            self.old_use = None;
+        }
     }
 
     /// The keys of database `db`, as far as the present requests have needed them.
@@ -216,6 +228,9 @@ impl Connection {
                 self.flush_pipeline().await?;
                 let begun = Instant::now();
                 let answer = run(&mut self.session, &arguments);
+                if spec.name == "select" && answer.is_ok() {
+                    self.begin_use(self.session.caller.db);
+                }
                 self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer_to(spec.name, answer).await
             }

@@ -92,7 +92,7 @@ pub(crate) struct Connection {
     queue: Option<Queue>,
     /// The numbering, cached so that requests that arrive together see the same, and wait for it only once.
     numbering: Option<Result<Numbering, Failure>>,
-    /// Set once the client has used a database from 0 to 15 in the old numbering, which must then not end.
+    /// Set while the client is in a database from 0 to 15 that it has selected or used. That holds up a renumbering.
     old_use: Option<Arc<()>>,
     under_way: VecDeque<UnderWay>,
     stopwatch: Stopwatch,
@@ -221,6 +221,7 @@ impl Connection {
                 Err(error) => return Err(End::Protocol(error)),
             }
             has_run = true;
+            self.end_use_if_left();
             if self.session.is_ending {
                 return Err(End::Asked);
             }

@@ -4,14 +4,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkvs_core::numbering::Numbering;
+use dkvs_commands::glob;
+use dkvs_core::numbering::{LOW_NUMBERS, Numbering};
 use dkvs_proto::message::admin::OldNumbers;
+use dkvs_proto::message::front_end::TopicKind;
 use tokio::time::Instant;
 
 use crate::lock;
+use crate::session::EVENT_PREFIXES;
 
-/// After its connection has ended, an old number counts as in use for this long.
+/// After its use has ended, an old number counts as in use for this long.
 const IN_USE_FOR: Duration = Duration::from_secs(60);
+
+/// Only so many bytes of a pattern are searched for a number, because the time grows with their square.
+const PATTERN_HEAD_LEN_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct OldUse {
@@ -19,7 +25,7 @@ pub(crate) struct OldUse {
     /// Whether a connection has begun to use it since the last [tick](Self::tick).
     is_fresh: AtomicBool,
     last: Mutex<Option<Instant>>,
-    /// Each open connection that has used it holds a clone.
+    /// Each connection and each subscription that uses it holds a clone.
     connections: Arc<()>,
 }
 
@@ -28,7 +34,7 @@ impl OldUse {
         *lock(&self.followed) = numbering;
     }
 
-    /// Records that a client uses a database from 0 to 15 in the old numbering, until the result is dropped.
+    /// Records that a client uses a database from 0 to 15, until the result is dropped.
     pub(crate) fn begin(&self) -> Arc<()> {
         self.is_fresh.store(true, Ordering::Relaxed);
         self.connections.clone()
@@ -51,6 +57,25 @@ impl OldUse {
             are_caches: false,
         }
     }
+}
+
+/// Whether a subscription asks for keyspace events by a number from 0 to 15. A pattern for any number does not, because
+/// it also matches the events after a renumbering.
+pub(crate) fn names_low_number(kind: TopicKind, name: &[u8]) -> bool {
+    EVENT_PREFIXES.into_iter().any(|prefix| {
+        let channel_start = |db: u8| [prefix, format!("{db}__:").as_bytes()].concat();
+        let mut low_starts = LOW_NUMBERS.map(channel_start);
+        match kind {
+            TopicKind::Channel => name.starts_with(prefix) && low_starts.any(|low| name.starts_with(&low)),
+            TopicKind::Pattern => {
+                let high = channel_start(LOW_NUMBERS.end);
+                let heads = || (1..=name.len().min(PATTERN_HEAD_LEN_MAX)).map(|len| &name[..len]);
+                low_starts
+                    .any(|low| heads().any(|head| glob::matches(head, &low) && !glob::matches(head, &high)))
+            }
+            TopicKind::Shard => false,
+        }
+    })
 }
 
 #[cfg(test)]

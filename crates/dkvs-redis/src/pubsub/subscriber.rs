@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
+use crate::keyspace::old_use::names_low_number;
 use crate::lock;
 use crate::metrics::Metrics;
 use crate::session::Allowed;
@@ -22,8 +23,16 @@ pub(crate) struct Subscriber {
     subscriptions: Arc<Subscriptions>,
     waiter_bytes: Budget,
     mailbox: Arc<Mailbox>,
-    /// The subscribed names, indexed by [`TopicKind`]. They are charged to `waiter_bytes`.
-    names: [BTreeMap<Bytes, Permit>; 3],
+    /// The subscribed names, indexed by [`TopicKind`].
+    names: [BTreeMap<Bytes, Claims>; 3],
+}
+
+/// What a subscription holds until it ends.
+struct Claims {
+    /// Charges its name to `waiter_bytes`.
+    _permit: Permit,
+    /// Holds up a renumbering, which would give its channels other names.
+    _old_use: Option<Arc<()>>,
 }
 
 pub(crate) struct Mailbox {
@@ -74,7 +83,8 @@ impl Subscriber {
         // Copy the name, because a slice would pin the whole request buffer.
         let name = Bytes::copy_from_slice(name);
         self.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
-        self.names[kind as usize].insert(name, permit);
+        let old_use = names_low_number(kind, &name).then(|| self.mailbox.metrics.old_use.begin());
+        self.names[kind as usize].insert(name, Claims { _permit: permit, _old_use: old_use });
         self.mailbox.client.about().subscriptions[kind as usize] += 1;
         Ok(())
     }

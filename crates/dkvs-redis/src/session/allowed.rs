@@ -14,7 +14,7 @@ use crate::commands::spec::{Execution, Handler, Spec};
 use crate::keyspace::databases;
 
 /// The channels of keyspace events begin with one of these, and go on with their database.
-const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
+pub(crate) const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
 /// A credential's limit, in the cluster's present numbering.
 #[derive(Clone, Copy)]
