@@ -43,7 +43,7 @@ fn the_keys_of_bundles_are_called_keys() {
     let cluster = lone_server();
     cluster.redis(&["SELECT 2", "MSET a 1 b 2 c 3 d 4"]);
     let backup = cluster.run("backup saved");
-    cluster.redis(&["SELECT 2", "DEL a b c d"]);
+    cluster.redis(&["SELECT 2", "DEL a", "DEL b", "DEL c", "DEL d"]);
     let verify = cluster.run("verify saved");
     let plan = cluster.run("restore --dry-run saved");
     let import = cluster.run("import saved");
