@@ -43,7 +43,11 @@ impl RegisterVersion {
         };
         let mut opened = register.open().await?;
         opened.reader.bypass_cache();
-        Ok(Self { opened })
+        let mut version = Self { opened };
+        // This folds a bundle's log, whose pages must not count against the limit of the reads.
+        version.run_within(None, 0, &|_, _| Ok(())).await?;
+        version.opened.reader.forget();
+        Ok(version)
     }
 
     pub(super) fn fetched_len(&self) -> usize {

@@ -21,6 +21,7 @@ use dkvs_commands::transaction::{AttemptPages, Changes, Miss, Note, ProcedureLim
 use dkvs_commands::{CommandError, Slot};
 use dkvs_driver::register::RegisterSnapshot;
 use dkvs_proto::message::register::Effect;
+use dkvs_proto::page::Descriptor;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, FailureKind};
@@ -50,10 +51,11 @@ pub(crate) struct Batch {
     pub(crate) transactions: Vec<Arc<Transaction>>,
     /// How many of the transactions arrived before the snapshot was read. The others are latecomers.
     pub(crate) older_len: usize,
-    /// Whether the batch also deletes one *chunk*, a bounded number, of a bundle's expired keys.
+    /// Whether the batch also maintains a bundle: it deletes one *chunk*, a bounded number, of expired keys, and uses
+    /// the log. A transaction that runs alone does neither, so that a full disk or a limit refuses only its own writes.
     pub(crate) purges: bool,
-    /// Whether the register is a bundle that [evicts](crate::purge::eviction).
-    pub(crate) is_cache: bool,
+    /// The size beyond which the register [evicts](crate::purge::eviction), if it is a bundle that does.
+    pub(crate) cache_len: Option<u64>,
     /// Whether clients of this front end cache some of the register's keys.
     pub(crate) has_tracked_keys: bool,
     /// Whether its first transaction, if it exceeds the limits of a batch, runs again as a [long
@@ -91,6 +93,11 @@ impl Batch {
         if self.has_tracked_keys {
             copy.note_writes();
         }
+        if !self.purges {
+            copy.bypass_log();
+        } else if let Some(len) = self.cache_len {
+            copy.limit_log_to_cache(usize::try_from(len).unwrap_or(usize::MAX));
+        }
         let has_due_keys = self.purges && self.purge(&mut copy);
         let mut has_used_time = has_due_keys;
         let start = Instant::now();
@@ -126,7 +133,8 @@ impl Batch {
                     return Ok(Ok(self.failed(failure.clone())));
                 }
                 copy.roll_back();
-                needs_purge = (has_due_keys || self.is_cache) && failure.kind() == FailureKind::BundleFull;
+                needs_purge =
+                    (has_due_keys || self.cache_len.is_some()) && failure.kind() == FailureKind::BundleFull;
                 if index > 0 && (failure.is_limit() || needs_purge) && !copy.has_missed() {
                     break;
                 }
@@ -158,7 +166,13 @@ impl Batch {
         let is_purge = self.transactions.first().is_some_and(|first| first.is_purge());
         let has_only_read = copy.is_bundle() && self.older_len > 0 && effect.is_none() && !is_purge;
         Ok(copy.finish()?.map(|(slot, mut changes)| {
-            changes.effect = effect;
+            // A checkpoint frees the log, although the bundle keeps its size.
+            changes.effect = if is_purge { Some(Effect::Removal) } else { effect };
+            // The background purge passes over a bundle without keys, so its log must end now.
+            let bundle =
+                slot.value.as_ref().filter(|_| slot.is_changed && !is_purge).and_then(Descriptor::of);
+            let is_emptied = bundle.is_some_and(|bundle| bundle.has_log() && bundle.key_count() == 0);
+            let chunks_owed = if is_emptied { usize::MAX } else { chunks_owed };
             // Without a commit, nothing proves that the snapshot was current for the latecomers, so they run again.
             if !slot.is_changed {
                 outcomes.truncate(self.older_len);
@@ -260,7 +274,7 @@ mod tests {
             transactions,
             older_len,
             purges: false,
-            is_cache: false,
+            cache_len: None,
             has_tracked_keys: false,
             may_become_long: false,
             procedure_limits: procedure_limits::short(),

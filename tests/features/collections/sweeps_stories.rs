@@ -48,8 +48,13 @@ fn sweeps_that_follow_each_other_overlook_no_page() {
 #[test]
 fn a_sweep_with_few_marks_keeps_exactly_the_tree_of_a_bundle_that_changes_meanwhile() {
     // Such pages give a sweep four marks for each level.
-    const TINY: PageLimits =
-        PageLimits { flat_len_max: 0, entries_max: 2, collection_len_max: 1 << 30, sweeps_always: true };
+    const TINY: PageLimits = PageLimits {
+        flat_len_max: 0,
+        entries_max: 2,
+        collection_len_max: 1 << 30,
+        sweeps_always: true,
+        lap_len: 0,
+    };
     let tiny_pages = |config: &mut ServerConfig| config.page_limits = TINY;
     play_with(layout(3, "ABC"), tiny_pages, async |stage| {
         let mut redis = Redis::with_page_limits(&stage.register_client(), TINY).await;

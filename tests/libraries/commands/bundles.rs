@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::{AttemptPages, FetchedPages, KeyRecord, WorkingCopy, describe_bundle};
+use dkvs_commands::transaction::{
+    AttemptPages, FetchedPages, KeyRecord, LogCache, WorkingCopy, describe_bundle,
+};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Reading};
@@ -16,24 +18,36 @@ use proptest::sample::select;
 use super::collections::parse;
 use super::pages::Owner;
 
-/// A front end that begins each batch without pages.
-#[derive(Default)]
+/// A front end that begins each batch without pages. It logs nothing, unless a test sets the length of a lap.
 pub(super) struct Database {
     pub(super) owner: Owner,
-    now: u64,
+    pub(super) now: u64,
     timekeeper: u64,
     /// Of the last batch.
-    fetched: FetchedPages,
+    pub(super) fetched: FetchedPages,
+    pub(super) logs: LogCache,
+}
+
+impl Default for Database {
+    fn default() -> Self {
+        let owner = Owner { limits: PageLimits { lap_len: 0, ..PageLimits::default() }, ..Owner::default() };
+        Self { owner, now: 0, timekeeper: 0, fetched: FetchedPages::default(), logs: LogCache::default() }
+    }
 }
 
 impl Database {
+    pub(super) fn clock(&self) -> Reading {
+        Reading { now: self.now, earliest: self.now, timekeeper: self.timekeeper + 1 }
+    }
+
     fn try_batch<T>(&mut self, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> Result<T, CommandError> {
-        let Self { owner, fetched, .. } = self;
-        let clock = Reading { now: self.now, earliest: self.now, timekeeper: self.timekeeper + 1 };
+        let clock = self.clock();
+        let Self { owner, fetched, logs, .. } = self;
         *fetched = FetchedPages::default();
         loop {
+            let ids = PageIds::new(clock.now, owner.proposals + 1);
             let pages =
-                AttemptPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
+                AttemptPages::new(fetched.clone(), None, ids, owner.limits).with_logs(logs.clone(), 0);
             let mut bundle = WorkingCopy::of_bundle(owner.value.clone(), clock, &pages);
             bundle.purge()?;
             bundle.savepoint();
@@ -62,7 +76,7 @@ impl Database {
         self.try_batch(code).unwrap()
     }
 
-    fn ask(&mut self, key: &str, line: &str) -> Reply {
+    pub(super) fn ask(&mut self, key: &str, line: &str) -> Reply {
         self.batch(|bundle| run(bundle, key, line))
     }
 
@@ -83,7 +97,7 @@ pub(super) fn run(bundle: &mut WorkingCopy<'_>, key: &str, line: &str) -> Reply 
     bundle.run(&name(key), &parse(line).unwrap())
 }
 
-fn list(bundle: &mut WorkingCopy<'_>) -> Vec<Bytes> {
+pub(super) fn list(bundle: &mut WorkingCopy<'_>) -> Vec<Bytes> {
     let mut names = Vec::new();
     let mut cursor = 0;
     loop {
@@ -100,13 +114,13 @@ fn list(bundle: &mut WorkingCopy<'_>) -> Vec<Bytes> {
 }
 
 /// A line, its key, and a second key.
-type Step = (&'static str, usize, usize);
+pub(super) type Step = (&'static str, usize, usize);
 
 /// Lower case is for what is no command on one key.
 const LINES: &str = "RPUSH a b c d e f|RPUSH g h i|LPOP 2|LRANGE 0 -1|LRANGE 0 -1|SET v|SET v PX 3|PEXPIRE 2|\
     PERSIST|PTTL|DEL|SETRANGE 99 x|GET|ZADD 1 a 2 b 3 c|ZPOPMIN|rename|copy|list|watch|flush";
 
-fn step_in_bundle(bundle: &mut WorkingCopy<'_>, &(line, key, other): &Step) -> String {
+pub(super) fn step_in_bundle(bundle: &mut WorkingCopy<'_>, &(line, key, other): &Step) -> String {
     let [from, to] = [key, other].map(|number| name(&format!("k{number}")));
     match line {
         "list" => return format!("{:?}", list(bundle)),
@@ -139,19 +153,21 @@ fn step_in_model(model: &mut BTreeMap<Bytes, Value>, &(line, key, other): &Step,
 }
 
 /// Batches of transactions, each with whether it is rolled back.
-fn batches() -> impl Strategy<Value = Vec<Vec<(Vec<Step>, bool)>>> {
+pub(super) fn batches() -> impl Strategy<Value = Vec<Vec<(Vec<Step>, bool)>>> {
     let step = (select(Vec::from_iter(LINES.split('|'))), 0..16_usize, 0..16_usize);
     let transaction = (prop::collection::vec(step, 1..6), prop::bool::weighted(0.2));
     prop::collection::vec(prop::collection::vec(transaction, 1..4), 30)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn a_bundle_answers_like_a_map_of_values(batches in batches(), entries_max in 2..6_usize) {
+    fn a_bundle_answers_like_a_map_of_values(
+        batches in batches(), entries_max in 2..6_usize, lap_len in select(vec![0, 300, 2_000, 20_000]),
+    ) {
         let mut database = Database::default();
-        database.owner.limits = PageLimits { flat_len_max: 30, entries_max, ..PageLimits::default() };
+        database.owner.limits = PageLimits { flat_len_max: 30, entries_max, lap_len, ..PageLimits::default() };
         let mut model = BTreeMap::<Bytes, Value>::new();
         for batch in batches {
             database.now += 1;
@@ -266,7 +282,9 @@ fn with_huge_lists(count: usize) -> Database {
     let pages =
         pages.into_iter().chain(batches.into_iter().flatten()).map(|page| (page.id(), page)).collect();
     let value = Some(describe_bundle(root, count as u64, dkvs_commands::EventFlags::default()));
-    Database { owner: Owner { value, pages, ..Owner::default() }, ..Database::default() }
+    let mut database = Database::default();
+    (database.owner.value, database.owner.pages) = (value, pages);
+    database
 }
 
 #[test]

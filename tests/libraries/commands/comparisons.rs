@@ -1,27 +1,16 @@
 //! A comparison of two versions of a bundle finds the wanted keys that differ, and reads little else.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use dkvs_commands::transaction::{BundleComparer, key_order};
-use dkvs_commands::tree::{PageLimits, PageMap, PageSource};
+use dkvs_commands::transaction::{AttemptPages, BundleComparer, FetchedPages, key_order};
+use dkvs_commands::tree::PageLimits;
 use dkvs_core::register::Value;
-use dkvs_proto::page::{Page, PageId};
+use dkvs_proto::page::PageIds;
 use proptest::prelude::*;
+use proptest::sample::select;
 
 use super::bundles::{Database, run};
-
-struct CountedPages<'a> {
-    pages: &'a PageMap,
-    reads: Cell<usize>,
-}
-
-impl PageSource for CountedPages<'_> {
-    fn page(&self, id: PageId) -> Option<Page> {
-        self.reads.update(|reads| reads + 1);
-        self.pages.page(id)
-    }
-}
 
 fn job(number: usize) -> String {
     format!("job:{number}")
@@ -38,23 +27,31 @@ fn compare(
     database: &Database,
     wanted: &BTreeSet<u64>,
 ) -> (Option<BTreeSet<u64>>, usize) {
-    let pages = CountedPages { pages: &database.owner.pages, reads: Cell::new(0) };
     let is_wanted = |orders| wanted.range(orders).next().is_some();
-    let changed = comparer.changed_keys(before, database.owner.value.as_ref(), is_wanted, &pages).unwrap();
-    (changed, pages.reads.get())
+    let mut fetched = FetchedPages::default();
+    loop {
+        let pages = AttemptPages::new(fetched.clone(), None, PageIds::default(), PageLimits::default())
+            .with_logs(database.logs.clone(), 0);
+        match comparer.changed_keys(before, database.owner.value.as_ref(), is_wanted, &pages) {
+            Ok(changed) => return (changed, fetched.pages.len()),
+            Err(miss) => Arc::make_mut(&mut fetched.pages)
+                .extend(miss.ids.into_iter().map(|id| (id, database.owner.pages[&id].clone()))),
+        }
+    }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_comparison_finds_exactly_the_wanted_keys_that_were_written_or_deleted(
+    fn a_comparison_finds_the_wanted_keys_that_were_written_or_deleted_and_without_a_log_no_others(
         batches in prop::collection::vec(prop::collection::btree_map(0..40_usize, any::<bool>(), 0..20), 20),
         wanted in prop::collection::btree_set(0..40_usize, 1..30),
         entries_max in 2..6_usize,
+        lap_len in select(vec![0, 2_000, 20_000]),
     ) {
         let mut database = Database::default();
-        database.owner.limits = PageLimits { entries_max, ..PageLimits::default() };
+        database.owner.limits = PageLimits { entries_max, lap_len, ..PageLimits::default() };
         let mut comparer = BundleComparer::default();
         let mut present = BTreeSet::new();
         let wanted = orders(wanted);
@@ -80,7 +77,9 @@ proptest! {
                 present.extend(is_set.then_some(number));
             }
             let (changed, _) = compare(&mut comparer, before.as_ref(), &database, &wanted);
-            prop_assert_eq!(changed, Some(&orders(written) & &wanted));
+            let (changed, written) = (changed.unwrap(), &orders(written) & &wanted);
+            prop_assert!(changed.is_superset(&written) && changed.is_subset(&wanted));
+            prop_assert!(lap_len > 0 || changed == written);
         }
     }
 }

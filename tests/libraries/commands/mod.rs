@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+mod bundle_logs;
 mod bundles;
 mod collections;
 mod comparisons;

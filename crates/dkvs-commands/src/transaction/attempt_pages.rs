@@ -4,9 +4,11 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use dkvs_proto::page::{Page, PageId, PageIds, total_len};
+use dkvs_proto::page::{Child, Page, PageId, PageIds, total_len};
 
 use super::attempt_source::{AttemptSource, Delivery};
+use crate::collections::bundle::log::Log;
+use crate::collections::bundle::log::cache::LogCache;
 use crate::error::CommandError;
 use crate::tree::{LongAttempt, PageCache, PageLimits, PageMap, PageSource, Pager, SizeLimits};
 
@@ -47,6 +49,8 @@ pub struct FetchedPages {
 pub struct AttemptPages {
     fetched: FetchedPages,
     cache: Option<PageCache>,
+    /// The folded logs, and the stored number of the bundle among them.
+    logs: Option<(LogCache, u8)>,
     /// The ids for new pages.
     pub(super) ids: PageIds,
     pub(super) limits: PageLimits,
@@ -67,6 +71,7 @@ impl AttemptPages {
         Self {
             fetched,
             cache,
+            logs: None,
             ids,
             limits,
             read: RefCell::default(),
@@ -74,6 +79,22 @@ impl AttemptPages {
             size_limits: SizeLimits::SHORT,
             long_attempt: None,
         }
+    }
+
+    /// Lets attempts on the bundle `db` share the work of folding its log.
+    #[must_use]
+    pub fn with_logs(self, logs: LogCache, db: u8) -> Self {
+        Self { logs: Some((logs, db)), ..self }
+    }
+
+    /// The log of the bundle with this root, if it has one.
+    pub(super) fn open_log(
+        &self,
+        root: Option<Child>,
+        pager: &Pager<'_>,
+    ) -> Result<Option<Log>, CommandError> {
+        let (logs, db) = self.logs.clone().unwrap_or_default();
+        logs.open(db, root, pager)
     }
 
     /// Gives an attempt on an event loop a budget of work, in bytes of pages.

@@ -14,11 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::miss::{Miss, PREFETCH_LEN_MAX, Prefetch, read_paths};
 use crate::collections::bundle::directory::Directory;
 use crate::collections::bundle::entry::Timeline;
+use crate::collections::bundle::log::head::directory_below;
 use crate::command::Command;
 use crate::items::Word;
 use crate::slot::Slot;
 use crate::strings::StringCommand;
-use crate::tree::Pager;
+use crate::tree::{PageSource, Pager};
 
 /// Limit on the prefetched bytes of pages that other front ends have written. Their lower levels may be of no use to
 /// this front end.
@@ -84,26 +85,29 @@ pub fn younger_pages(snapshot: &Value, root: PageId, known: PageId) -> Miss {
 }
 
 /// Reads the pages that the items of a [`BundlePrefetch`] name, at an owner.
-pub(super) fn prefetch_bundle(root: Child, items: &[Bytes], pager: &Pager<'_>) {
-    let directory = Directory::new(root, pager);
-    let record = |name: &[u8]| directory.look_up(name).ok()?.record;
+pub(super) fn prefetch_bundle(root: Child, items: &[Bytes], source: &dyn PageSource, pager: &Pager<'_>) {
+    let directory = directory_below(root, source).map(|root| Directory::new(root, pager));
     for item in items.iter().filter_map(|item| codec::decode(item).ok()) {
         if !pager.missing.borrow().is_empty() || pager.is_stopped() || pager.is_full() {
             return;
         }
-        match item {
-            PrefetchItem::Younger(time) => read_younger(root.id, time, pager),
-            PrefetchItem::Due(time) => {
+        match (item, &directory) {
+            (PrefetchItem::Younger(time), _) => read_younger(root.id, time, pager),
+            (_, None) => {}
+            (PrefetchItem::Due(time), Some(directory)) => {
                 directory.first_due(Timeline::Values, time, 1);
                 directory.first_due(Timeline::Placeholders, time, 1);
             }
-            PrefetchItem::Key(name) => {
-                if let Some(key) = record(&name).and_then(|record| record.expiry_key()) {
+            (PrefetchItem::Key(name), Some(directory)) => {
+                if let Some(key) =
+                    directory.look_up(&name).ok().flatten().and_then(|record| record.expiry_key())
+                {
                     directory.find(key, &name);
                 }
             }
-            PrefetchItem::Command(name, command) => {
-                read_paths(&command, &mut Slot::new(record(&name).map(|record| record.value), 0), pager);
+            (PrefetchItem::Command(name, command), Some(directory)) => {
+                let value = directory.look_up(&name).ok().flatten().map(|record| record.value);
+                read_paths(&command, &mut Slot::new(value, 0), pager);
             }
         }
     }

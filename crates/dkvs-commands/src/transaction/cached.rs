@@ -4,11 +4,11 @@ use std::cell::Cell;
 
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::register::Value;
-use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, key_of};
+use dkvs_proto::page::{Descriptor, Page, PageId, PageIds};
 
 use super::miss::{Miss, Prefetch, read_ahead};
-use crate::collections::bundle::entry::{KeyRecord, order};
-use crate::collections::partition_point;
+use crate::collections::bundle::directory::look_up_quickly;
+use crate::collections::bundle::log::cache::LogCache;
 use crate::command::Command;
 use crate::reply::Reply;
 use crate::slot::Slot;
@@ -63,34 +63,34 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
     if matches!(reply, Reply::Error(_)) { CachedOutcome::OverBudget } else { CachedOutcome::Done(reply) }
 }
 
-/// Looks a key up in a bundle, whose register has this value. `None` if a transaction has to do that. The key's value
-/// may have expired.
-///
-/// This repeats the descent of [`Tree`](crate::tree) for speed, since each cached read of a bundle pays for it. It
-/// neither counts positions nor keeps its path, and so takes 1,800 instructions, where `Directory::look_up` takes
-/// 6,900. Those are callgrind's means for one lookup of each of 10,000 keys with values of 100 bytes, in a release
-/// build.
+/// Looks a key up in the bundle `db`, whose register has this value. `None` if a transaction has to do that. The key's
+/// value may have expired.
 #[must_use]
-pub fn find_cached(name: &[u8], bundle: Option<&Value>, pages: &PageCache) -> Option<Option<Value>> {
+pub fn find_cached(
+    name: &[u8],
+    db: u8,
+    bundle: Option<&Value>,
+    pages: &PageCache,
+    logs: &LogCache,
+) -> Option<Option<Value>> {
     if name.len() > KEY_LEN_MAX {
         return None;
     }
     let Some(bundle) = bundle else { return Some(None) };
-    let key = order(name);
-    let mut page = pages.page(Descriptor::of(bundle)?.root.id)?;
-    while !page.id().is_leaf() {
-        let index = partition_point(1..page.count(), |index| page.entry(index).map(key_of) <= Some(key)) - 1;
-        page = pages.page(Child::decode(page.entry(index)?)?.id)?;
-    }
-    match page.entries().find(|entry| key_of(entry) == key && KeyRecord::name_in(entry) == name) {
-        Some(entry) => {
-            let (_, record) = KeyRecord::decode(entry)?;
-            Some(if record.is_placeholder() { None } else { Some(record.value) })
+    let descriptor = Descriptor::of(bundle)?;
+    let look_up = |root| look_up_quickly(root, name, |_, id| pages.page(id));
+    let record = if descriptor.has_log() {
+        let source = LimitedCache { pages: Some(pages), work: Cell::new(0) };
+        let pager = Pager::new(&source, PageLimits::default(), PageIds::default());
+        let log = logs.open(db, Some(descriptor.root), &pager).ok()??;
+        match log.find(name) {
+            Some(key) => key.record,
+            None => log.directory().map_or(Some(None), look_up)?,
         }
-        // Names with this hash may begin in an earlier leaf.
-        None if key_of(page.entry(0)?) == key => None,
-        None => Some(None),
-    }
+    } else {
+        look_up(descriptor.root)?
+    };
+    Some(record.filter(|record| !record.is_placeholder()).map(|record| record.value))
 }
 
 /// What to fetch for a command that has [missed](CachedOutcome::PageMiss) pages, and for later ones like it.

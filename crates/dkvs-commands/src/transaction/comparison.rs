@@ -9,16 +9,20 @@
 //! Each write changes a number in its key's directory entry, the *revision*, so the trees of large collections need not
 //! be read. Keys are identified by their [order](crate::transaction::key_order), the hash by which the directory sorts
 //! them. Several keys may share an order.
+//!
+//! The keys that are new in the log count too. So do those that the checkpoint has only moved to the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use dkvs_core::register::Value;
-use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageId, key_of};
+use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Descriptor, Page, PageId, key_of};
 
+use super::attempt_pages::AttemptPages;
 use super::bundle_prefetch::{BundlePrefetch, younger_pages};
 use super::miss::Miss;
-use crate::tree::{FILL_MAX, PageMap, PageSource};
+use crate::collections::bundle::log::Log;
+use crate::tree::{FILL_MAX, PageMap, PageSource, Pager};
 
 /// Limits on the bytes of pages that one comparison reads, and that are kept for later comparisons.
 const COMPARED_LEN_MAX: usize = 2 << 20;
@@ -31,6 +35,8 @@ pub struct BundleComparer {
     /// is just when it is needed here.
     kept: PageMap,
     kept_len: usize,
+    /// The log of the last version, whose head a cache drops in the same way.
+    log: Option<Log>,
 }
 
 /// One version during a comparison.
@@ -41,8 +47,8 @@ struct Side {
 }
 
 impl BundleComparer {
-    /// The orders of the keys that were written or deleted, or `None` if that takes too many pages. It looks only at
-    /// the ranges of orders that `is_wanted` accepts.
+    /// The orders of the keys that may have been written or deleted, or `None` if that takes too many pages. It looks
+    /// only at the ranges of orders that `is_wanted` accepts.
     ///
     /// # Errors
     /// If a page is missing.
@@ -51,10 +57,20 @@ impl BundleComparer {
         before: Option<&Value>,
         after: Option<&Value>,
         is_wanted: impl Fn(RangeInclusive<u64>) -> bool,
-        source: &dyn PageSource,
+        source: &AttemptPages,
     ) -> Result<Option<BTreeSet<u64>>, Miss> {
-        let mut old = Side::new(before);
-        let mut new = Side::new(after);
+        let pager = Pager::new(source, source.limits, source.ids);
+        let [old_root, new_root] = [before, after].map(|bundle| Some(Descriptor::of(bundle?)?.root));
+        let open = |root: Option<Child>| match (root, &self.log) {
+            (Some(root), Some(log)) if root.id == log.head() => Ok(Some(log.clone())),
+            _ => source.open_log(root, &pager),
+        };
+        let (Ok(old_log), Ok(new_log)) = (open(old_root), open(new_root)) else {
+            let missing = Vec::from_iter(pager.missing.take());
+            return if missing.is_empty() { Ok(None) } else { Err(miss(before, after, missing)) };
+        };
+        let mut old = Side::new(old_log.as_ref().map_or(old_root, Log::directory));
+        let mut new = Side::new(new_log.as_ref().map_or(new_root, Log::directory));
         let mut compared_len = 0;
         // Each iteration opens the highest remaining level: page ids sort parents before their children.
         while let Some(level) = old.open.keys().chain(new.open.keys()).min().map(|id| id.level()) {
@@ -80,8 +96,11 @@ impl BundleComparer {
         }
         let old_entries = old.entries(&is_wanted);
         let new_entries = new.entries(&is_wanted);
-        let changed = old_entries.symmetric_difference(&new_entries).map(|entry| key_of(entry)).collect();
+        let mut changed =
+            Log::differences(old_log.as_ref(), new_log.as_ref(), |order| is_wanted(order..=order));
+        changed.extend(old_entries.symmetric_difference(&new_entries).map(|entry| key_of(entry)));
         self.keep(&old.read, new.read);
+        self.log = new_log;
         Ok(Some(changed))
     }
 
@@ -103,8 +122,8 @@ impl BundleComparer {
 }
 
 impl Side {
-    fn new(bundle: Option<&Value>) -> Self {
-        let open = Descriptor::root_of(bundle).map(|root| (root, 0..=u64::MAX));
+    fn new(directory: Option<Child>) -> Self {
+        let open = directory.map(|root| (root.id, 0..=u64::MAX));
         Self { open: open.into_iter().collect(), read: Vec::new() }
     }
 

@@ -52,6 +52,9 @@
 //! reply and its messages wait for the commit. An attempt that changes nothing needs no commit, and is ordered at the
 //! time of its snapshot.
 //!
+//! That is how a bundle at rest takes a change. In a busy one, the short values would go to a record of its *log*
+//! instead, and reach their leaves later, together with many others.
+//!
 //! # Who does what
 //!
 //! This crate only runs commands. The crate `dkvs-transaction` reads, fetches, reserves and commits. It runs all
@@ -105,6 +108,8 @@ pub use crate::collections::bundle::describe_bundle;
 pub use crate::collections::bundle::entry::{KeyRecord, order as key_order};
 pub use crate::collections::bundle::eviction::{ExpiryRun, chunks_added, expiry_runs};
 pub use crate::collections::bundle::largest::largest_key;
+pub use crate::collections::bundle::log::PendingKey;
+pub use crate::collections::bundle::log::cache::LogCache;
 
 /// The stack that a thread needs to run scripts. Lua nests up to 200 native calls, and the innermost may recurse
 /// through 1,000 levels of JSON.

@@ -18,7 +18,7 @@ pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
     if let Some(bundle) =
         snapshot.as_ref().filter(|snapshot| snapshot.kind == Kind::BUNDLE).and_then(Descriptor::of)
     {
-        return prefetch_bundle(bundle.root, &commands, &pager);
+        return prefetch_bundle(bundle.root, &commands, source, &pager);
     }
     let mut slot = Slot::new(snapshot, 0);
     for command in commands.iter().take(PREFETCH_COMMANDS_MAX).filter_map(|command| Command::decode(command))

@@ -5,6 +5,7 @@
 //! its new pages, and commits only their descriptor. The values themselves belong to the
 //! [`WorkingCopy`](super::WorkingCopy).
 
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor, PageId};
@@ -134,6 +135,11 @@ impl<'a> TreeTransaction<'a> {
     /// A number that, with near certainty, no other attempt generates.
     pub(super) fn unique_number(&self) -> u64 {
         xxh3_64(&self.pager.next_id(0).to_bytes())
+    }
+
+    /// The time that the ids of the attempt's pages carry.
+    pub(super) fn began_at(&self) -> WallMs {
+        self.pager.next_id(0).made_at()
     }
 
     /// Whether [`keep_only`](Self::keep_only) is due. It has to scan `key_count` keys, so more keys make it due later.

@@ -38,6 +38,8 @@ pub struct PageLimits {
     pub collection_len_max: usize,
     /// Whether each change makes a sweep due, however little garbage it leaves.
     pub sweeps_always: bool,
+    /// The bytes that a bundle logs while its checkpoint passes all keys once. With 0, it logs no values.
+    pub lap_len: usize,
 }
 
 impl Default for PageLimits {
@@ -47,6 +49,7 @@ impl Default for PageLimits {
             entries_max: 256,
             collection_len_max: COLLECTION_LEN_MAX,
             sweeps_always: false,
+            lap_len: 8 << 20,
         }
     }
 }

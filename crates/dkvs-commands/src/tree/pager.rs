@@ -162,7 +162,7 @@ impl<'a> Pager<'a> {
     }
 
     /// See [`PageSource::look_up`].
-    pub(super) fn read_below(&self, parent: Option<&Page>, id: PageId) -> Option<Page> {
+    pub(crate) fn read_below(&self, parent: Option<&Page>, id: PageId) -> Option<Page> {
         if let Some(page) = self.made.borrow().get(&id) {
             self.spend(page.bytes().len());
             return Some(page.clone());
@@ -192,7 +192,7 @@ impl<'a> Pager<'a> {
         id
     }
 
-    pub(super) fn make(&self, level: u8, entries: &[impl AsRef<[u8]>]) -> Child {
+    pub(crate) fn make(&self, level: u8, entries: &[impl AsRef<[u8]>]) -> Child {
         let page = Page::new(self.next_id(level), entries);
         self.spend(charged_len(&page));
         let child = page.as_child();

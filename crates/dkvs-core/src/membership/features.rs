@@ -38,6 +38,9 @@ pub const REVOCATIONS_PROTOCOL: u16 = 19;
 /// The protocol in which the Redis databases 0 to 15 can be bundles.
 pub const NUMBERING_PROTOCOL: u16 = 19;
 
+/// The protocol in which a bundle may have a log.
+pub const BUNDLE_LOG_PROTOCOL: u16 = 19;
+
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;

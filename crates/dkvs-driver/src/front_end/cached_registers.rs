@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use crate::driver::Driver;
 use crate::read::cache::entry::{CacheKey, Hit};
-use crate::register::RegisterDriver;
 use crate::register::read::FETCH_STATE;
+use crate::register::{PageMemory, RegisterDriver};
 
 impl Driver {
     /// Looks a register up in the cache.
@@ -36,12 +36,12 @@ impl Driver {
     /// Like [`run_on_hit`](Self::run_on_hit), for a key of a bundle. It looks up the bundle's root itself.
     #[must_use]
     pub fn run_in_cached_bundle(&self, db: u8, key: &[u8], command: &Command) -> Option<(Hit, Reply)> {
-        let pages = &self.registers().page_memory.get()?.cache;
+        let PageMemory { cache: pages, logs, .. } = self.registers().page_memory.get()?;
         let Some(mut hit) = self.find_register(db, &bundle_key(db)) else {
             self.any_register(db, bundle_key(db).to_vec()).fill_for_later();
             return None;
         };
-        let value = find_cached(key, hit.register_state()?.value.as_ref(), pages)?;
+        let value = find_cached(key, db, hit.register_state()?.value.as_ref(), pages, logs)?;
         if let Some(expires) = value.as_ref().and_then(|value| value.expires) {
             if expires <= self.wall_ms() {
                 return None;

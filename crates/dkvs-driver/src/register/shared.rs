@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_commands::transaction::LogCache;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
@@ -38,6 +39,8 @@ pub struct Shared {
     pub(crate) earliest_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
     /// The page cache and its budgets. Only a front end has them.
     pub page_memory: OnceLock<PageMemory>,
+    /// The folded logs of bundles, unless the page memory has them.
+    pub(super) logs: LogCache,
     pub(super) long_fetches: Semaphore,
 }
 
@@ -104,6 +107,7 @@ impl Default for Shared {
             wall_clock: OnceLock::new(),
             earliest_clock: OnceLock::new(),
             page_memory: OnceLock::new(),
+            logs: LogCache::default(),
             long_fetches: Semaphore::new(memory::scaled(LONG_FETCHES_MAX, Share::LargeReader)),
         }
     }

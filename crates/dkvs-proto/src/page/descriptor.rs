@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 
-use super::{CHILD_LEN, Child, PageId, WIDE_CHILD_LEN, is_wide, number, wide_len};
+use super::{CHILD_LEN, Child, HEAD_LEVEL, PageId, WIDE_CHILD_LEN, is_wide, number, wide_len};
 use crate::read::Reader;
 
 const PREFIX: [u8; 5] = [0, 0, 0, 0, 1];
@@ -28,7 +28,8 @@ const KEY_COUNT_BITS: u32 = 48;
 pub struct Descriptor {
     /// The root, which summarizes the whole tree.
     pub root: Child,
-    /// The bytes that the collection would have as one flat value. Limits and totals use this size.
+    /// The bytes that the collection would have as one flat value. Limits and totals use this size. For a
+    /// bundle it is the bytes that its directory would have with all keys of its log.
     pub flat_len: usize,
     /// How many fields a hash has ever gained. Each field keeps the count at its insertion as its number, which orders
     /// the replies. A bundle stores its number of keys and its flags for events in these bytes, and a string the length
@@ -52,6 +53,12 @@ impl Descriptor {
     #[must_use]
     pub fn key_count(&self) -> u64 {
         self.insertions % (1 << KEY_COUNT_BITS)
+    }
+
+    /// Whether this describes a bundle with a log.
+    #[must_use]
+    pub fn has_log(&self) -> bool {
+        self.root.id.level() == HEAD_LEVEL
     }
 
     /// The flags of `notify-keyspace-events`, if this describes a bundle.

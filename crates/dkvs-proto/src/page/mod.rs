@@ -14,6 +14,8 @@
 //! [`LINK_FLAG`] ends in a descriptor, and that descriptor's tree is a child of the leaf. So the code that copies,
 //! protects or deletes pages sees a bundle as one tree. Otherwise this module does not know what the entries of leaves
 //! mean.
+//!
+//! The root of a bundle with a log is a *head*. It has level 200, and children of any lower level.
 
 mod descriptor;
 mod walk;
@@ -42,6 +44,9 @@ pub const ENTRY_OVERHEAD: usize = 4;
 
 /// The level of the leaves in a bundle's directory.
 pub const DIRECTORY_LEVEL: u8 = 64;
+
+/// The level of the page that joins a bundle's directory and its log.
+pub const HEAD_LEVEL: u8 = 200;
 
 /// Marks an entry of a directory's leaf that links to a collection's tree.
 pub const LINK_FLAG: u8 = 0x80;
@@ -168,6 +173,7 @@ impl Page {
             let leads_down = match level {
                 0 => true,
                 DIRECTORY_LEVEL => !has_link(entry) || link(entry)?.id.level() < level,
+                HEAD_LEVEL => Child::decode(entry)?.id.level() < level,
                 _ => Child::decode(entry)?.id.level() == level - 1,
             };
             if !leads_down {

@@ -197,6 +197,8 @@ impl RedisPlan {
             flat_len_max: *pick(&[0, 0, 64], random),
             entries_max: *pick(&[2, 3], random),
             sweeps_always: true,
+            // A bundle's lap has a few records, or lasts its whole time.
+            lap_len: *pick(&[400, 1_500, 1 << 20], &mut seed::random(plan.seed, "lap", 0)),
             ..PageLimits::default()
         };
         let mut forms = vec![Form::Plain];

@@ -101,7 +101,7 @@ pub enum Job {
     },
     /// Deletes all keys of a bundle.
     Flush,
-    /// Deletes a bundle's expired keys, and evicts others.
+    /// Deletes a bundle's expired keys, evicts others, and checkpoints its log if that is idle.
     Purge {
         /// The most chunks to delete of each sort.
         chunks: usize,
@@ -401,7 +401,8 @@ impl Job {
             Self::Purge { chunks, goals } => {
                 let has_more_expired = copy.purge_chunks(*chunks)?;
                 let evicted = copy.evict(goals, *chunks)?;
-                let has_more = has_more_expired || evicted.has_more;
+                let has_more_logged = copy.checkpoint(evicted.is_short);
+                let has_more = has_more_expired || evicted.has_more || has_more_logged;
                 Ok((Done::Purged { has_more, evicted_count: evicted.count }, 0))
             }
         }

@@ -180,5 +180,5 @@ impl Transactions {
 }
 
 fn len_of(bundle: Option<Descriptor>) -> u64 {
-    bundle.map_or(0, |bundle| bundle.root.len as u64)
+    bundle.map_or(0, |bundle| bundle.flat_len as u64)
 }

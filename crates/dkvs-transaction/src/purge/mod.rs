@@ -13,6 +13,8 @@
 //! clients' transactions never evicts. Otherwise a reply could show a key as gone, although a full disk then refuses
 //! the commit.
 //!
+//! A purge also checkpoints the log of a bundle that nobody writes, until the log ends.
+//!
 //! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
 //! purging.
 

@@ -18,7 +18,7 @@ impl Step<'_> {
     /// Stores the result of an attempt, if the snapshot is still current.
     pub(super) async fn commit(&mut self, queue: &mut Queue<'_>, batch: &Batch, ran: Ran) -> Ended {
         let mut outcomes = ran.outcomes;
-        let cache = ran.slot.value.as_ref().filter(|_| batch.is_cache).and_then(Descriptor::of);
+        let cache = ran.slot.value.as_ref().filter(|_| batch.cache_len.is_some()).and_then(Descriptor::of);
         let db = queue.name.db;
         let notes = Notes::new(&ran.notes, &batch.transactions);
         self.transactions.hooks.before_commit(db, notes);

@@ -166,7 +166,7 @@ impl<'a> Step<'a> {
             snapshot,
             // Only a bundle needs its expired keys deleted here. Servers themselves remove expired registers.
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),
-            is_cache: self.transactions.evicts_from(&queue.name),
+            cache_len: self.transactions.evicts_from(&queue.name).then(|| self.transactions.cache_len_max()),
             has_tracked_keys: self.transactions.hooks.has_tracked_keys(queue.name.db),
             may_become_long: self.runner.kind().can_become_long(),
             procedure_limits: self.runner.procedure_limits(),

@@ -86,7 +86,7 @@ impl Evictor {
 
 impl CacheBundle {
     pub(super) fn len(&self) -> u64 {
-        self.descriptor.root.len as u64
+        self.descriptor.flat_len as u64
     }
 }
 

@@ -4,13 +4,11 @@
 //! The tree searches by the first eight bytes of an entry, its *tree key*. Several names may share one. After the keys
 //! come the *timelines*, which list the keys that have an expiry, the earliest first.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::Value;
-use dkvs_proto::page::{Child, DIRECTORY_LEVEL, key_of};
+use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Page, PageId, key_of};
 
 use super::entry::{KeyRecord, Timeline, order};
 use crate::collections::partition_point;
@@ -33,43 +31,20 @@ pub(crate) struct DueKeys {
     pub(crate) has_more: bool,
 }
 
-/// The keys that a batch of transactions has looked up, by name.
-pub(crate) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
-
-#[derive(Clone, Default)]
-pub(crate) struct TouchedKey {
-    /// The key's record, with the attempt's changes so far.
-    pub(crate) record: Option<KeyRecord>,
-    /// The number of the transaction that has written it last, if any has.
-    pub(crate) written_in: Option<usize>,
-    /// The position of the key's entry in the tree. For an absent key, the empty range where the entry belongs.
-    positions: Range<usize>,
-    /// The tree key of its expiry's entry in the tree.
-    stored_expiry: Option<u64>,
-}
-
-impl TouchedKey {
-    pub(crate) fn value(&self) -> Option<&Value> {
-        self.record.as_ref().map(|record| &record.value)
-    }
-}
-
 impl<'a> Directory<'a> {
     pub(crate) fn new(root: Child, pager: &'a Pager<'a>) -> Self {
         Self { tree: Tree::new(root, pager) }
     }
 
-    pub(crate) fn look_up(&self, name: &[u8]) -> Result<TouchedKey, CommandError> {
-        let (position, entry) = self.find(order(name), name);
+    /// A key's record. After a page miss the key seems absent.
+    pub(crate) fn look_up(&self, name: &[u8]) -> Result<Option<KeyRecord>, CommandError> {
+        let Tree { root, pager, .. } = self.tree;
+        if let Some(record) = look_up_quickly(root, name, |parent, id| pager.read_below(parent, id)) {
+            return Ok(record);
+        }
         let decode =
             |entry| KeyRecord::decode(entry).map(|(_, record)| record).ok_or(CommandError::Malformed);
-        let record = entry.map(decode).transpose()?;
-        Ok(TouchedKey {
-            positions: position..position + usize::from(record.is_some()),
-            stored_expiry: record.as_ref().and_then(KeyRecord::expiry_key),
-            written_in: None,
-            record,
-        })
+        self.find(order(name), name).1.map(decode).transpose()
     }
 
     /// The first position whose tree key is at least this.
@@ -127,27 +102,52 @@ pub(crate) fn chunks_of(count: usize, len: usize, limits: PageLimits) -> usize {
     count.div_ceil(limits.entries_max).max(len.div_ceil(CHUNK_LEN))
 }
 
-/// Writes the changed keys to the directory, and returns its new root. `None` if no entry is left.
+/// A key's record in the directory below `root`. `None` if `read` lacks a page, or the key may be in another leaf.
+///
+/// This repeats the descent of [`Tree`] for speed, since nearly each command pays for it. It neither counts positions
+/// nor keeps its path, and so takes about a quarter of the instructions.
+pub(crate) fn look_up_quickly(
+    root: Child,
+    name: &[u8],
+    read: impl Fn(Option<&Page>, PageId) -> Option<Page>,
+) -> Option<Option<KeyRecord>> {
+    let key = order(name);
+    let mut page = read(None, root.id)?;
+    while !page.id().is_leaf() {
+        let index = partition_point(1..page.count(), |index| page.entry(index).map(key_of) <= Some(key)) - 1;
+        page = read(Some(&page), Child::decode(page.entry(index)?)?.id)?;
+    }
+    match page.entries().find(|entry| key_of(entry) == key && KeyRecord::name_in(entry) == name) {
+        Some(entry) => Some(Some(KeyRecord::decode(entry)?.1)),
+        // Names with this hash may begin in an earlier leaf.
+        None if key_of(page.entry(0)?) == key => None,
+        None => Some(None),
+    }
+}
+
+/// Writes or deletes these keys, and returns the directory's new root. `None` if no entry is left.
 pub(crate) fn write(
     root: Option<Child>,
-    touched: &TouchedKeys,
+    keys: &[(&Bytes, Option<&KeyRecord>)],
     pager: &Pager<'_>,
 ) -> Result<Option<Child>, CommandError> {
     let directory = root.map(|root| Directory::new(root, pager));
-    let place = |key, name| directory.as_ref().map_or(0, |directory| directory.find(key, name).0);
+    let find = |key, name| directory.as_ref().map_or((0, None), |directory| directory.find(key, name));
     let mut splice = Splice { removed: Vec::new(), added: Vec::new() };
-    for (name, key) in touched.iter().filter(|(_, key)| key.written_in.is_some()) {
-        let record = key.record.as_ref();
-        splice.removed.push(key.positions.clone());
-        splice.added.extend(record.map(|record| (key.positions.start, record.encode(name))));
-        if record.and_then(KeyRecord::expiry_key) != key.stored_expiry {
-            splice.removed.extend(key.stored_expiry.map(|old| place(old, name)).map(|at| at..at + 1));
+    for &(name, record) in keys {
+        let (position, stored) = find(order(name), name);
+        splice.removed.extend(stored.map(|_| position..position + 1));
+        splice.added.extend(record.map(|record| (position, record.encode(name))));
+        let stored_expiry = stored.and_then(KeyRecord::split).and_then(|(_, stored, _)| stored.expiry_key());
+        if record.and_then(KeyRecord::expiry_key) != stored_expiry {
+            splice.removed.extend(stored_expiry.map(|old| find(old, name).0).map(|at| at..at + 1));
             let new = record.and_then(|record| record.encode_expiry(name));
-            splice.added.extend(new.map(|entry| (place(key_of(&entry), name), entry)));
+            splice.added.extend(new.map(|entry| (find(key_of(&entry), name).0, entry)));
         }
     }
-    // The entries were added in the order of their names, which this stable sort keeps among equal tree keys.
-    splice.added.sort_by_key(|(_, entry)| key_of(entry));
+    splice.added.sort_by(|(_, a), (_, b)| {
+        key_of(a).cmp(&key_of(b)).then_with(|| KeyRecord::name_in(a).cmp(KeyRecord::name_in(b)))
+    });
     match &directory {
         Some(directory) => splice.apply(&directory.tree, pager.size_limits.change_len_max),
         None => Ok(build_from(DIRECTORY_LEVEL, splice.added.into_iter().map(|(_, entry)| entry), pager)),

@@ -84,10 +84,15 @@ impl KeyRecord {
     /// If the name is longer than a key may be.
     #[must_use]
     pub fn encode(&self, name: &[u8]) -> Vec<u8> {
+        let mut entry = Vec::with_capacity(self.len_max(name));
+        self.encode_into(name, &mut entry);
+        entry
+    }
+
+    pub(crate) fn encode_into(&self, name: &[u8], entry: &mut Vec<u8>) {
         let Value { kind, bytes, expires } = &self.value;
         let link_flag = if Descriptor::of(&self.value).is_some() { LINK_FLAG } else { 0 };
         let expiry_flag = if expires.is_some() { EXPIRY_FLAG } else { 0 };
-        let mut entry = Vec::with_capacity(self.len_max(name));
         entry.extend_from_slice(&order(name).to_be_bytes());
         entry.push(link_flag | expiry_flag | kind.0 & KIND_BITS);
         entry.extend_from_slice(&self.revision.to_be_bytes());
@@ -98,7 +103,6 @@ impl KeyRecord {
         entry.extend_from_slice(&u16::try_from(name.len()).expect("keys are checked").to_be_bytes());
         entry.extend_from_slice(name);
         entry.extend_from_slice(bytes);
-        entry
     }
 
     /// The entry of its expiry, if it has one.
@@ -123,6 +127,17 @@ impl KeyRecord {
 
     pub(crate) fn len_max(&self, name: &[u8]) -> usize {
         4 * size_of::<u64>() + 3 + name.len() + self.value.bytes.len()
+    }
+
+    /// The key's share of its bundle's bytes: its entry, that of its expiry, and its tree.
+    #[must_use]
+    pub fn stored_len(&self, name: &[u8]) -> usize {
+        let tree_len = Descriptor::of(&self.value).map_or(0, |descriptor| descriptor.root.len);
+        let len = self.len_max(name) + tree_len;
+        match self.value.expires {
+            Some(_) => len + size_of::<u64>() + 1 + name.len(),
+            None => len - 2 * size_of::<u64>(),
+        }
     }
 
     /// Like [`decode`](Self::decode), but the bytes of the value stay in the entry.

@@ -9,10 +9,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_proto::page::{Child, Descriptor, PageIds, key_of};
+use dkvs_proto::page::{Descriptor, PageIds, key_of};
 
 use super::directory::{CHUNK_LEN, Directory, DueKeys, chunks_of};
 use super::entry::{KeyRecord, Timeline, order};
+use super::log::head::directory_below;
 use crate::tree::{PageLimits, PageSource, Pager};
 
 /// The estimate groups consecutive keys into runs. A run has as many keys as precede it, divided by this. So a million
@@ -30,12 +31,14 @@ pub struct ExpiryRun {
 }
 
 /// The first keys that expire in a bundle, until they have about `len` bytes, or all of them. `None`
-/// if a page is missing or malformed.
+/// if a page is missing or malformed. It leaves out the keys that are only in the log.
 #[must_use]
 pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Option<Vec<ExpiryRun>> {
     let pager = Pager::new(source, PageLimits::default(), PageIds::default());
-    let directory = Directory::new(bundle.root, &pager);
-    let average_len = bundle.root.len as u64 / bundle.key_count().max(1);
+    pager.read(bundle.root.id)?;
+    let Some(root) = directory_below(bundle.root, source) else { return Some(Vec::new()) };
+    let directory = Directory::new(root, &pager);
+    let average_len = bundle.flat_len as u64 / bundle.key_count().max(1);
     let timeline = directory.expiries();
     let mut runs = Vec::new();
     let mut found_len = 0;
@@ -59,17 +62,17 @@ pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Opt
 /// evicted keys may all be of average length, however long the commit's own keys are.
 #[must_use]
 pub fn chunks_added(before: Option<Descriptor>, after: Descriptor, limits: PageLimits) -> usize {
-    let len = after.root.len.saturating_sub(before.map_or(0, |before| before.root.len));
+    let len = after.flat_len.saturating_sub(before.map_or(0, |before| before.flat_len));
     let count = after.key_count().saturating_sub(before.map_or(0, |before| before.key_count()));
-    let average_len = (after.root.len as u64 / after.key_count().max(1)).max(1);
+    let average_len = (after.flat_len as u64 / after.key_count().max(1)).max(1);
     let count = count.max(len as u64 / average_len);
     chunks_of(usize::try_from(count).unwrap_or(usize::MAX), len, limits)
 }
 
 impl Directory<'_> {
-    /// The first chunks of the keys that must be evicted to meet any of these goals.
-    pub(crate) fn first_to_evict(&self, goals: &[EvictionGoal], chunks: usize) -> DueKeys {
-        let Child { len, count, .. } = self.tree.root;
+    /// The first chunks of the keys that must be evicted to meet any of these goals, from a bundle of `len` bytes.
+    pub(crate) fn first_to_evict(&self, len: usize, goals: &[EvictionGoal], chunks: usize) -> DueKeys {
+        let count = self.tree.root.count;
         let timeline = self.expiries();
         let mut due = DueKeys::default();
         if self.tree.pager.has_fault() {
@@ -103,9 +106,7 @@ impl Directory<'_> {
     fn freed_len(&self, expiry: &[u8]) -> Option<u64> {
         let name = KeyRecord::name_in(expiry);
         let entry = self.find(order(name), name).1?;
-        let (_, record) = KeyRecord::decode(entry)?;
-        let tree_len = Descriptor::of(&record.value).map_or(0, |descriptor| descriptor.root.len);
-        Some((expiry.len() + entry.len() + tree_len) as u64)
+        Some(KeyRecord::decode(entry)?.1.stored_len(name) as u64)
     }
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Descriptor};
 
 use super::entry::KeyRecord;
+use super::log::head::directory_below;
 use crate::tree::PageSource;
 
 /// The name and the length of the largest key below `root`, if its pages have `len_min` bytes or more. It reads one
@@ -13,6 +14,8 @@ pub fn largest_key(root: Child, len_min: usize, source: &dyn PageSource) -> Opti
     if root.len < len_min {
         return None;
     }
+    // The log has no value with pages.
+    let root = directory_below(root, source)?;
     let page = source.page(root.id)?;
     if root.id.level() > DIRECTORY_LEVEL {
         let below = page.subtrees().filter_map(|child| largest_key(child, len_min, source));

@@ -8,10 +8,14 @@
 //! The *directory* is a tree like that of a large collection, whose entries are keys. A key's *revision* changes with
 //! each write, and a *flat* value is one that is short enough to lie in its entry. No page belongs to the trees of two
 //! keys. Servers only store the directory: a bundle's commands run in a front end, on a working copy.
+//!
+//! While a bundle is being written, its newest keys are in its [log], and not yet in the directory.
 
 pub(crate) mod entry;
 
 pub(crate) mod directory;
+
+pub(crate) mod log;
 
 pub(crate) mod eviction;
 
@@ -25,6 +29,12 @@ use crate::events::EventFlags;
 /// The value of a bundle's register, whose directory has this root and so many keys.
 #[must_use]
 pub fn describe_bundle(root: Child, key_count: u64, flags: EventFlags) -> Value {
-    let descriptor = Descriptor::for_bundle(root, key_count).with_event_bits(flags.bits());
+    describe_with_len(root, root.len, key_count, flags)
+}
+
+/// Like [`describe_bundle`], with a root that may be the head of a log. The keys take `flat_len` bytes.
+pub(crate) fn describe_with_len(root: Child, flat_len: usize, key_count: u64, flags: EventFlags) -> Value {
+    let descriptor =
+        Descriptor { flat_len, ..Descriptor::for_bundle(root, key_count) }.with_event_bits(flags.bits());
     Value { kind: Kind::BUNDLE, bytes: descriptor.encode(), expires: None }
 }

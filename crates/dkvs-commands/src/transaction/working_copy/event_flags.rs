@@ -23,10 +23,8 @@ impl WorkingCopy<'_> {
         self.write_anchor()
     }
 
-    /// Like [`write_directory`](Self::write_directory), but keeps a bundle with flags from ending up without a
-    /// directory.
-    pub(super) fn write_last_directory(&mut self) -> Result<(), CommandError> {
-        self.write_directory()?;
+    /// Keeps a bundle with flags, and without a log, from ending up without a directory.
+    pub(super) fn anchor_if_empty(&mut self) -> Result<(), CommandError> {
         if self.contents.root.is_none() && !self.totals.event_flags.is_empty() && !self.has_missed() {
             self.write_anchor()?;
             self.write_directory()?;

@@ -1,5 +1,9 @@
 //! Removes the expired keys of a bundle, which is called *purging*, and evicts those that expire next. No server does
 //! that, so front ends do it in their transactions, in bounded groups of keys called *chunks*.
+//!
+//! They read only the directory's timelines, which a key in the log reaches within a lap. An entry there is *stale* if
+//! the key has been deleted or has got another expiry since. Such a key is brought to the directory, which removes the
+//! entry.
 
 use bytes::Bytes;
 use dkvs_core::eviction::EvictionGoal;
@@ -28,6 +32,8 @@ pub struct Evicted {
     pub count: u64,
     /// Whether more keys must be evicted.
     pub has_more: bool,
+    /// Whether the directory has too few keys to evict.
+    pub is_short: bool,
 }
 
 /// What an attempt has written with an expiry, and so leaves for later purges.
@@ -82,7 +88,8 @@ impl WorkingCopy<'_> {
         for due in timelines {
             for name in &due.names {
                 // A key that is due may still be within its grace period.
-                has_more |= self.delete_if_expired(name)? && due.has_more;
+                self.delete_if_expired(name)?;
+                has_more |= self.move_if_stale(name) && due.has_more;
             }
         }
         self.purge_debt.is_caught_up = !has_more;
@@ -92,20 +99,24 @@ impl WorkingCopy<'_> {
     /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most the given number of
     /// `chunks`. It reads only the directory, so nothing but a purge may precede it in an attempt.
     pub fn evict(&mut self, goals: &[EvictionGoal], chunks: usize) -> Result<Evicted, CommandError> {
-        let len = self.contents.root.map_or(0, |root| root.len) as u64;
-        if goals.iter().all(|goal| len <= goal.len_max) {
+        let len = self.totals.len;
+        if goals.iter().all(|goal| len as u64 <= goal.len_max) {
             return Ok(Evicted::default());
         }
-        let due = self.search(|directory| Ok(directory.first_to_evict(goals, chunks)))?.unwrap_or_default();
+        let due =
+            self.search(|directory| Ok(directory.first_to_evict(len, goals, chunks)))?.unwrap_or_default();
         let mut count = 0;
         for name in &due.names {
-            if self.record(name)?.is_some() {
+            if self.record(name)?.is_some() && !self.move_if_stale(name) {
                 self.write(name, None)?;
                 self.note_event(Event::EVICTED, name);
                 count += 1;
             }
+            self.move_if_stale(name);
         }
-        Ok(Evicted { count, has_more: due.has_more && self.is_changed() })
+        let has_stale = count < due.names.len() as u64;
+        let is_short = !due.has_more && goals.iter().any(|goal| self.totals.len as u64 > goal.len_max);
+        Ok(Evicted { count, has_more: (due.has_more || has_stale) && self.is_changed(), is_short })
     }
 
     /// The number of chunks of expired keys to purge after this attempt, beside its own, to keep pace with its writes.
@@ -137,11 +148,19 @@ impl WorkingCopy<'_> {
         self.clock.has_passed(expires, record.timekeeper)
     }
 
-    /// Returns whether the key is gone.
-    fn delete_if_expired(&mut self, name: &Bytes) -> Result<bool, CommandError> {
+    fn delete_if_expired(&mut self, name: &Bytes) -> Result<(), CommandError> {
         match self.record(name)? {
-            Some(record) if self.has_expired(&record) => self.write(name, None).map(|()| true),
-            record => Ok(record.is_none()),
+            Some(record) if self.has_expired(&record) => self.write(name, None),
+            Some(_) | None => Ok(()),
         }
+    }
+
+    /// Sends a touched key to the directory if its entry on a timeline is stale. Returns whether it is.
+    fn move_if_stale(&mut self, name: &Bytes) -> bool {
+        let Some(key) = self.contents.touched.get_mut(name) else { return false };
+        let is_stale = key.record.as_ref().and_then(KeyRecord::expiry_key) != key.stored_expiry;
+        key.must_move |= is_stale;
+        self.totals.is_changed |= is_stale;
+        is_stale
     }
 }

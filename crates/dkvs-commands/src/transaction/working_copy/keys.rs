@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
-use super::WorkingCopy;
+use super::{Contents, WorkingCopy};
 use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
 use crate::error::CommandError;
 use crate::events::Event;
@@ -108,9 +108,10 @@ impl WorkingCopy<'_> {
     pub fn flush(&mut self) {
         // A bundle without keys stays as it is, so the watches on its placeholders remain valid.
         if self.totals.key_count > 0 {
-            self.growth.note_flush(self.contents.root.map_or(0, |root| root.len));
+            self.growth.note_flush(self.totals.len);
             self.note_flush();
-            self.replace_contents(None);
+            self.replace_contents(Contents::default());
+            self.totals.len = 0;
             self.totals.key_count = 0;
             self.totals.is_changed = true;
         }

@@ -1,14 +1,17 @@
 //! Lists and counts the keys of a bundle. A listing first writes the changed keys to the directory, and then reads
-//! that.
+//! that, merged with the pending keys of the log.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, NO_TIMEKEEPER};
+use dkvs_proto::page::key_of;
 
-use super::WorkingCopy;
+use super::{Contents, WorkingCopy};
 use crate::collections::bundle::entry::{KeyRecord, Timeline};
+use crate::collections::bundle::log::PendingKey;
+use crate::collections::bundle::log::record::LAP;
 use crate::error::CommandError;
 use crate::tree::Route;
 
@@ -21,7 +24,10 @@ impl WorkingCopy<'_> {
         self.begin_listing()?;
         let time = self.clock.earliest.saturating_sub(EXPIRY_GRACE_MS);
         let expired = self.search(|directory| Ok(directory.due(Timeline::Values, time).len()))?;
-        Ok(self.totals.key_count.saturating_sub(expired.unwrap_or(0) as u64))
+        let Contents { log, marked, .. } = &self.contents;
+        let further = log.as_ref().map_or(0, |log| log.further_due(time, |name| !marked.contains(name)));
+        let expired = (expired.unwrap_or(0) as u64).saturating_add_signed(further);
+        Ok(self.totals.key_count.saturating_sub(expired))
     }
 
     /// Visits about `count` keys from a cursor on, or until `visit` returns `false`. Returns the cursor after all of
@@ -33,39 +39,42 @@ impl WorkingCopy<'_> {
         visit: impl FnMut(&[u8], Kind) -> bool,
     ) -> Result<u64, CommandError> {
         self.begin_listing()?;
-        let part = self.search(|directory| {
-            let start = directory.seek(cursor);
-            let keys_end = directory.keys_end();
-            let last = start.saturating_add(count.max(1) - 1);
-            if last >= keys_end {
-                return Ok((start..keys_end, 0));
+        // A cursor is a hash of names, so it cannot point between two names with the same hash.
+        let end = self.search(|directory| {
+            let last = directory.seek(cursor).saturating_add(count.max(1) - 1);
+            if last.saturating_add(1) >= directory.keys_end() {
+                return Ok(None);
             }
-            // A cursor is a hash of names, so it cannot point between two names with the same hash.
-            let next = directory.tree.key(last).ok_or(CommandError::Malformed)?.saturating_add(1);
-            let end = directory.seek(next);
-            Ok((start..end, if end < keys_end { next } else { 0 }))
+            Ok(Some(directory.tree.key(last).ok_or(CommandError::Malformed)?.saturating_add(1)))
         })?;
-        let (positions, next) = part.unwrap_or_default();
-        self.visit(positions, visit)?;
-        Ok(next)
+        let Some(end) = end else { return Ok(0) };
+        let (pending, end) = self.contents.pending(cursor..end.unwrap_or(LAP), count.max(1), |_| true);
+        self.visit(cursor..end, pending, visit)?;
+        Ok(if end < LAP { end } else { 0 })
     }
 
     /// The first key from a random place on.
     pub fn random_key(&mut self, random: u64) -> Result<Option<Bytes>, CommandError> {
         self.begin_listing()?;
-        let keys_end = self.search(|directory| Ok(directory.keys_end()))?.unwrap_or(0);
-        let first = usize::try_from(random % keys_end.max(1) as u64).unwrap_or(0);
+        // The key count also covers the keys that only the log has.
+        let position = usize::try_from(random % self.totals.key_count.max(1)).unwrap_or(0);
+        let stored = self.search(|directory| {
+            Ok(if position < directory.keys_end() { directory.tree.key(position) } else { None })
+        })?;
+        let logged = || self.contents.log.as_ref()?.some_order(random);
+        let first = stored.flatten().or_else(logged).unwrap_or(0);
         let mut found = None;
         let mut count = SAMPLE_COUNT;
-        for mut rest in [first..keys_end, 0..first] {
-            while found.is_none() && !rest.is_empty() && !self.tree.has_missed() {
-                let end = rest.end.min(rest.start + count);
-                self.visit(rest.start..end, |name, _| {
+        for mut cursor in [first, 0] {
+            while found.is_none() && !self.tree.has_missed() {
+                cursor = self.scan(cursor, count, |name, _| {
                     found = Some(Bytes::copy_from_slice(name));
                     false
                 })?;
-                rest.start = end;
-                count *= 2;
+                count = count.saturating_mul(2);
+                if cursor == 0 {
+                    break;
+                }
             }
         }
         Ok(found)
@@ -77,11 +86,12 @@ impl WorkingCopy<'_> {
         self.write_directory()
     }
 
-    /// Visits the live keys at these positions. Expired keys may be too many to delete here, so they are only skipped,
-    /// once they have expired by every server's clock.
+    /// Visits the live keys with these orders, of which the log has `pending`. Expired keys may be too many to delete
+    /// here, so they are only skipped, once they have expired by every server's clock.
     fn visit(
         &mut self,
-        positions: Range<usize>,
+        orders: Range<u64>,
+        pending: Vec<PendingKey>,
         mut visit: impl FnMut(&[u8], Kind) -> bool,
     ) -> Result<(), CommandError> {
         let clock = self.clock;
@@ -89,10 +99,32 @@ impl WorkingCopy<'_> {
             !record.is_placeholder()
                 && !record.value.expires.is_some_and(|expires| clock.has_passed(expires, NO_TIMEKEEPER))
         };
-        let mut visit_entry = |_, entry: &[u8]| match KeyRecord::split(entry) {
-            Some((name, record, _)) if is_live(&record) => visit(name, record.value.kind.shown()),
-            Some(_) | None => true,
+        let mut visit_key = |name: &[u8], record: Option<&KeyRecord>| {
+            record
+                .filter(|record| is_live(record))
+                .is_none_or(|record| visit(name, record.value.kind.shown()))
         };
-        self.search(|directory| directory.tree.pass(&Route::Forward(positions), &mut visit_entry)).map(drop)
+        let mut pending = pending.into_iter().peekable();
+        let mut goes_on = true;
+        let mut visit_entry = |_, entry: &[u8]| {
+            let Some((name, stored, _)) = KeyRecord::split(entry) else { return true };
+            let mut stored = Some(stored);
+            while goes_on
+                && let Some(key) = pending.next_if(|key| (key.order, &key.name[..]) <= (key_of(entry), name))
+            {
+                stored.take_if(|_| key.name == name);
+                goes_on = visit_key(&key.name, key.record.as_ref());
+            }
+            goes_on = goes_on && visit_key(name, stored.as_ref());
+            goes_on
+        };
+        let passed = self.search(|directory| {
+            let [start, end] = [orders.start.min(orders.end), orders.end].map(|order| directory.seek(order));
+            directory.tree.pass(&Route::Forward(start..end.max(start)), &mut visit_entry)
+        })?;
+        if passed.is_some() && goes_on {
+            pending.all(|key| visit_key(&key.name, key.record.as_ref()));
+        }
+        Ok(())
     }
 }

@@ -1,15 +1,58 @@
-//! Looks a key up in a bundle's directory when a command first touches it, and writes the changed keys back.
+//! Looks a key up in a bundle's log and directory when a command first touches it, and writes keys to the directory.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
+use dkvs_proto::page::{Child, Descriptor};
 
-use super::{Contents, WorkingCopy};
+use super::{Contents, Source, TouchedKey, WorkingCopy};
 use crate::collections::bundle::directory::{self, Directory};
 use crate::collections::bundle::entry::KeyRecord;
+use crate::collections::bundle::log::{Log, PendingKey};
 use crate::error::CommandError;
 use crate::events::Event;
+use crate::transaction::AttemptPages;
+use crate::tree::Fault;
+
+impl Contents {
+    /// Like [`Log::pending`], without the marked keys.
+    pub(super) fn pending(
+        &self,
+        orders: Range<u64>,
+        count_max: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> (Vec<PendingKey>, u64) {
+        let Some(log) = &self.log else { return (Vec::new(), orders.end) };
+        log.pending(orders, count_max, |name| !self.marked.contains(name) && is_wanted(name))
+    }
+}
 
 impl WorkingCopy<'_> {
+    /// The snapshot's directory, and the keys that override it, in their order. Call this before any command.
+    ///
+    /// # Errors
+    /// If the log is malformed.
+    pub fn layers(&self) -> Result<(Option<Child>, Vec<PendingKey>), CommandError> {
+        if let Some(Fault::Error(error)) = self.log_fault {
+            return Err(error);
+        }
+        Ok((self.contents.root, self.contents.pending(0..u64::MAX, usize::MAX, |_| true).0))
+    }
+
+    /// Splits the snapshot's tree into its log and its directory.
+    pub(super) fn fold_log(&mut self, pages: &AttemptPages) {
+        let root = self.contents.root.take();
+        match self.tree.attempt(None, |pager| pages.open_log(root, pager)) {
+            Ok(Some(log)) => {
+                self.contents.root = log.as_ref().map_or(root, Log::directory);
+                self.contents.log = log;
+            }
+            Ok(None) => self.log_fault = Some(Fault::PageMiss),
+            Err(error) => self.log_fault = Some(Fault::Error(error)),
+        }
+    }
+
     /// Touches a key, and deletes it if it has expired.
     pub(super) fn record(&mut self, name: &Bytes) -> Result<Option<KeyRecord>, CommandError> {
         let record = match self.contents.touched.get(name) {
@@ -30,12 +73,19 @@ impl WorkingCopy<'_> {
 
     /// Writes the changed keys to the directory. It fails if that takes too many pages.
     pub(super) fn write_directory(&mut self) -> Result<(), CommandError> {
-        let Contents { root, touched } = &self.contents;
-        if !self.is_bundle || touched.values().all(|key| key.written_in.is_none()) {
+        let Contents { root, log, marked, touched } = &mut self.contents;
+        let dirty = touched.iter().filter(|(_, key)| key.is_dirty());
+        let keys = Vec::from_iter(dirty.clone().map(|(name, key)| (name, key.record.as_ref())));
+        if !self.is_bundle || keys.is_empty() {
             return Ok(());
         }
-        if let Some(root) = self.tree.attempt(*root, |pager| directory::write(*root, touched, pager))? {
-            self.replace_contents(root);
+        if let Some(root) = self.tree.attempt(*root, |pager| directory::write(*root, &keys, pager))? {
+            // Only the first contents of a transaction are kept for a rollback.
+            let mut marked =
+                if self.undo.contents.is_some() { std::mem::take(marked) } else { marked.clone() };
+            marked.extend(dirty.filter(|(_, key)| key.source == Source::Log).map(|(name, _)| name.clone()));
+            let log = log.clone();
+            self.replace_contents(Contents { root, log, marked, ..Contents::default() });
         }
         Ok(())
     }
@@ -44,7 +94,19 @@ impl WorkingCopy<'_> {
         if name.len() > KEY_LEN_MAX {
             return Err(CommandError::KeyTooLong);
         }
-        let Some(key) = self.search(|directory| directory.look_up(name))? else {
+        let Contents { log, marked, .. } = &self.contents;
+        let pending = log.as_ref().filter(|_| !marked.contains(name)).and_then(|log| log.find(name));
+        let key = if let Some(PendingKey { record, stored_expiry, .. }) = pending {
+            TouchedKey { record, stored_expiry, source: Source::Log, ..TouchedKey::default() }
+        } else if let Some(record) = self.search(|directory| directory.look_up(name))? {
+            let has_pages = record.as_ref().is_some_and(|record| Descriptor::of(&record.value).is_some());
+            TouchedKey {
+                stored_expiry: record.as_ref().and_then(KeyRecord::expiry_key),
+                source: if has_pages { Source::Tree } else { Source::Entry },
+                record,
+                ..TouchedKey::default()
+            }
+        } else {
             self.prefetch.offer_key(name);
             return Ok(None);
         };
@@ -58,6 +120,11 @@ impl WorkingCopy<'_> {
         &mut self,
         work: impl FnOnce(&Directory<'_>) -> Result<A, CommandError>,
     ) -> Result<Option<A>, CommandError> {
+        match self.log_fault {
+            Some(Fault::PageMiss) => return Ok(None),
+            Some(Fault::Error(error)) => return Err(error),
+            None => {}
+        }
         let Some(root) = self.contents.root else { return Ok(Some(A::default())) };
         self.tree.attempt(Some(root), |pager| work(&Directory::new(root, pager)))
     }

@@ -16,6 +16,8 @@
 
 mod lookup;
 
+mod checkpoint;
+
 mod expiry;
 
 mod keys;
@@ -32,6 +34,8 @@ mod journal;
 
 mod event_flags;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
@@ -40,6 +44,7 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor};
 
 use self::capacity::Growth;
+use self::checkpoint::Pace;
 pub use self::expiry::Evicted;
 use self::expiry::PurgeDebt;
 use self::journal::{Journal, JournalSize};
@@ -49,15 +54,15 @@ use super::attempt_pages::AttemptPages;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
 use super::tree_transaction::{Changes, TreeTransaction};
-use crate::collections::bundle::describe_bundle;
-use crate::collections::bundle::directory::{TouchedKey, TouchedKeys};
 use crate::collections::bundle::entry::KeyRecord;
+use crate::collections::bundle::log::Log;
+use crate::collections::bundle::{describe_bundle, describe_with_len};
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, Pager};
+use crate::tree::{CHANGE_LEN_MAX, Fault, Pager};
 
 /// The name under which the map holds the only key of a register that is not a bundle.
 static ONLY_KEY: Bytes = Bytes::new();
@@ -73,6 +78,9 @@ pub struct WorkingCopy<'a> {
     /// Runs the commands of all keys, and has their new and their missing pages.
     tree: TreeTransaction<'a>,
     contents: Contents,
+    /// Why the bundle's log could not be folded, which leaves all keys unknown.
+    log_fault: Option<Fault>,
+    pace: Pace,
     totals: Totals,
     /// Counts the savepoints.
     transaction_number: usize,
@@ -88,16 +96,48 @@ pub struct WorkingCopy<'a> {
     has_fresh_expiry: bool,
 }
 
-/// A bundle's directory, and the keys that override it.
+/// A bundle's keys, in layers. Each overrides those before it.
+#[derive(Default)]
 struct Contents {
+    /// The directory.
     root: Option<Child>,
-    touched: TouchedKeys,
+    log: Option<Log>,
+    /// The pending keys of the log that the attempt has written to the directory.
+    marked: BTreeSet<Bytes>,
+    /// The keys that the attempt has looked up.
+    touched: BTreeMap<Bytes, TouchedKey>,
+}
+
+#[derive(Clone, Default)]
+struct TouchedKey {
+    /// The key's record, with the attempt's changes so far.
+    record: Option<KeyRecord>,
+    /// The number of the transaction that has written it last, if any has.
+    written_in: Option<usize>,
+    /// The tree key of its expiry's entry in the directory.
+    stored_expiry: Option<u64>,
+    source: Source,
+    /// Whether the commit must bring the key to the directory, even if no transaction has written it.
+    must_move: bool,
+}
+
+/// Where an attempt has found a key.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Source {
+    /// The directory has it without pages, or lacks it.
+    #[default]
+    Entry,
+    /// The directory links to its pages.
+    Tree,
+    Log,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Totals {
     /// The number of keys, without the *placeholders* that `WATCH` writes for absent keys.
     key_count: u64,
+    /// The bytes that the directory would have with all keys.
+    len: usize,
     /// The bytes of the changed entries that are not written to the directory yet.
     written_len: usize,
     /// The keys that were deleted because they had expired.
@@ -117,21 +157,33 @@ struct Undo {
     contents: Option<Contents>,
 }
 
+impl TouchedKey {
+    fn value(&self) -> Option<&Value> {
+        self.record.as_ref().map(|record| &record.value)
+    }
+
+    /// Whether the commit has to store the key.
+    fn is_dirty(&self) -> bool {
+        self.written_in.is_some() || self.must_move
+    }
+}
+
 impl<'a> WorkingCopy<'a> {
     /// A working copy of a register with one key.
     #[must_use]
     pub fn of_register(slot: Slot, pages: &'a AttemptPages) -> Self {
-        let mut key = TouchedKey::default();
-        key.record = slot.value.clone().map(|value| KeyRecord { value, revision: 0, timekeeper: 0 });
+        let record = slot.value.clone().map(|value| KeyRecord { value, revision: 0, timekeeper: 0 });
         let mut copy = Self::new(false, slot.value, Reading::anonymous(slot.now), pages);
-        copy.contents.touched.insert(ONLY_KEY.clone(), key);
+        copy.contents.touched.insert(ONLY_KEY.clone(), TouchedKey { record, ..TouchedKey::default() });
         copy
     }
 
     /// `snapshot` is the value of the bundle's register.
     #[must_use]
     pub fn of_bundle(snapshot: Option<Value>, clock: Reading, pages: &'a AttemptPages) -> Self {
-        Self::new(true, snapshot, clock, pages)
+        let mut copy = Self::new(true, snapshot, clock, pages);
+        copy.fold_log(pages);
+        copy
     }
 
     fn new(is_bundle: bool, snapshot: Option<Value>, clock: Reading, pages: &'a AttemptPages) -> Self {
@@ -139,6 +191,7 @@ impl<'a> WorkingCopy<'a> {
         let root = directory.map(|directory| directory.root);
         let totals = Totals {
             key_count: directory.map_or(0, |directory| directory.key_count()),
+            len: directory.map_or(0, |directory| directory.flat_len),
             event_flags: EventFlags::from_bits(directory.map_or(0, |directory| directory.event_bits())),
             ..Totals::default()
         };
@@ -150,15 +203,13 @@ impl<'a> WorkingCopy<'a> {
             snapshot,
             clock,
             tree: TreeTransaction::on(pages, is_bundle),
-            contents: Contents { root, touched: TouchedKeys::new() },
+            contents: Contents { root, ..Contents::default() },
+            log_fault: None,
+            pace: Pace::new(limits),
             totals,
             transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },
-            growth: Growth::new(
-                root.map_or(0, |root| root.len),
-                len_max,
-                is_bundle.then_some(limits.collection_len_max),
-            ),
+            growth: Growth::new(totals.len, len_max, is_bundle.then_some(limits.collection_len_max)),
             purge_debt: PurgeDebt::new(limits),
             journal: Journal::default(),
             has_run_xadd: false,
@@ -254,11 +305,11 @@ impl<'a> WorkingCopy<'a> {
         if let Some(upload_effect) = self.tree.source().upload_effect() {
             upload_effect.set(self.effect().unwrap_or(Effect::Removal));
         }
-        let written = self.write_last_directory();
+        let head = self.write_changes();
         if self.has_missed() {
             return Err(self.into_miss());
         }
-        Ok(written.and_then(|()| self.into_changes()))
+        Ok(head.and_then(|head| self.into_changes(head)))
     }
 
     /// Ends an attempt that only reads. Nothing commits the deletion of the expired keys that it has met.
@@ -345,15 +396,18 @@ impl<'a> WorkingCopy<'a> {
             self.undo.keys.push((name.clone(), key.clone()));
         }
         let key_count = (self.totals.key_count + count(&record)).saturating_sub(count(&key.record));
-        self.totals = Totals { key_count, written_len, is_changed: true, ..self.totals };
+        let stored_len =
+            |record: &Option<KeyRecord>| record.as_ref().map_or(0, |record| record.stored_len(name));
+        let len = (self.totals.len + stored_len(&record)).saturating_sub(stored_len(&key.record));
+        self.totals = Totals { key_count, len, written_len, is_changed: true, ..self.totals };
         self.purge_debt.note(key.record.as_ref(), record.as_ref());
         key.record = record;
         key.written_in = Some(self.transaction_number);
         Ok(())
     }
 
-    fn replace_contents(&mut self, root: Option<Child>) {
-        let replaced = std::mem::replace(&mut self.contents, Contents { root, touched: TouchedKeys::new() });
+    fn replace_contents(&mut self, contents: Contents) {
+        let replaced = std::mem::replace(&mut self.contents, contents);
         self.undo.contents.get_or_insert(replaced);
         self.totals.written_len = 0;
     }
@@ -389,14 +443,16 @@ impl<'a> WorkingCopy<'a> {
         }
     }
 
-    fn into_changes(self) -> Result<(Slot, Changes), CommandError> {
+    fn into_changes(self, head: Option<Child>) -> Result<(Slot, Changes), CommandError> {
         if !self.totals.is_changed {
             return Ok((Slot::new(self.snapshot, self.clock.now), Changes::default()));
         }
         let value = if self.is_bundle {
-            self.contents
-                .root
-                .map(|root| describe_bundle(root, self.totals.key_count, self.totals.event_flags))
+            let Totals { key_count, len, event_flags, .. } = self.totals;
+            match head {
+                Some(head) => Some(describe_with_len(head, len, key_count, event_flags)),
+                None => self.contents.root.map(|root| describe_bundle(root, key_count, event_flags)),
+            }
         } else {
             self.contents.touched[&ONLY_KEY].value().cloned()
         };

@@ -1,16 +1,20 @@
 //! Reads one version of a collection or a bundle from its first entry to its last, a few pages at a time.
 //!
 //! For a bundle it yields the entries of the keys, without placeholders and expired keys. The elements of a collection
-//! with pages follow their key. One request fetches the pages of many such collections.
+//! with pages follow their key. One request fetches the pages of many such collections. The pending keys of its log
+//! are merged into those of its directory.
 
 use std::collections::VecDeque;
+use std::future::ready;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::KeyRecord;
+use dkvs_commands::EntryOrder;
+use dkvs_commands::transaction::{KeyRecord, PendingKey, WorkingCopy};
 use dkvs_commands::tree::PageMap;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, Value};
-use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageId};
+use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageId, key_of};
 
 use super::Opened;
 use super::pin_keeper::PinKeeper;
@@ -35,12 +39,18 @@ pub struct Download {
     pin_keeper: Option<PinKeeper>,
     /// The parts that are not returned yet, in their order.
     pieces: VecDeque<Piece>,
+    /// A bundle whose log is not folded yet.
+    unfolded: Option<Value>,
+    /// The keys of the log that are not returned yet, in their order.
+    pending: VecDeque<PendingKey>,
 }
 
 /// A stretch of the download: entries that are ready, or a subtree that still has to be fetched.
 #[derive(Debug)]
 enum Piece {
-    Entries(Vec<Bytes>),
+    Elements(Vec<Bytes>),
+    /// Entries of a bundle's directory.
+    Keys(Vec<Bytes>),
     /// The first `count` entries below a page that is not fetched yet.
     Subtree {
         id: PageId,
@@ -56,6 +66,8 @@ impl Download {
         let pieces = VecDeque::from([Piece::of(&value)?]);
         let flat_len = Descriptor::flat_len_of(&value);
         Some(Self {
+            unfolded: Descriptor::of(&value)?.has_log().then(|| value.clone()),
+            pending: VecDeque::new(),
             stored: Versioned::new(value, version),
             flat_len,
             reader,
@@ -97,10 +109,52 @@ impl Download {
     /// # Errors
     /// Fails if no owner can supply a page. The next call requests that page again.
     pub async fn next_entries(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
+        self.fold_log().await?;
         while let Some(Piece::Subtree { .. }) = self.pieces.front() {
             self.fetch_window().await?;
         }
-        Ok(if let Some(Piece::Entries(entries)) = self.pieces.pop_front() { Some(entries) } else { None })
+        let mut entries = Vec::new();
+        match self.pieces.pop_front() {
+            Some(Piece::Elements(elements)) => entries = elements,
+            Some(Piece::Keys(keys)) => {
+                for entry in keys {
+                    let place = place_of(&entry);
+                    let count = self.pending.partition_point(|key| (key.order, &key.name[..]) < place);
+                    entries.extend(self.take_pending(count));
+                    entries.push(entry);
+                }
+            }
+            Some(Piece::Subtree { .. }) | None if self.pending.is_empty() => return Ok(None),
+            Some(Piece::Subtree { .. }) | None => {
+                entries.extend(self.take_pending(self.pending.len().min(WINDOW_LEN)));
+            }
+        }
+        Ok(Some(entries))
+    }
+
+    /// Replaces a bundle's head by its directory and its pending keys.
+    async fn fold_log(&mut self) -> Result<(), Error> {
+        let Some(bundle) = &self.unfolded else { return Ok(()) };
+        let fold = |pages| {
+            let copy = WorkingCopy::of_bundle(Some(bundle.clone()), Reading::anonymous(0), &pages);
+            let layers = copy.layers();
+            ready(copy.discard().map(|()| layers))
+        };
+        let (directory, pending) = self.reader.run(fold).await?.map_err(Error::Rejected)?;
+        self.reader.forget();
+        self.pieces =
+            directory.iter().map(|root| Piece::Subtree { id: root.id, count: root.count }).collect();
+        self.pending = pending.into();
+        self.unfolded = None;
+        Ok(())
+    }
+
+    /// Removes the first pending keys, and returns the entries of those that have a value.
+    fn take_pending(&mut self, count: usize) -> impl Iterator<Item = Bytes> {
+        let now = self.read_at;
+        let entry =
+            move |key: PendingKey| Some(key.record.filter(|it| is_live(it, now))?.encode(&key.name).into());
+        self.pending.drain(..count).filter_map(entry)
     }
 
     /// Fetches the top pages of the first subtrees, and replaces these subtrees by the pages' contents.
@@ -119,7 +173,7 @@ impl Download {
             {
                 opened.extend(match id.level() {
                     0 => vec![elements_in(page, count)],
-                    DIRECTORY_LEVEL => keys_in(page, self.read_at, self.has_elements),
+                    DIRECTORY_LEVEL => keys_in(page, &self.pending, self.read_at, self.has_elements),
                     _ => subtrees_in(page, count),
                 });
             } else {
@@ -152,23 +206,33 @@ impl Piece {
 }
 
 fn elements_in(leaf: &Page, count: usize) -> Piece {
-    Piece::Entries(leaf.entries().take(count).map(|entry| leaf.bytes().slice_ref(entry)).collect())
+    Piece::Elements(leaf.entries().take(count).map(|entry| leaf.bytes().slice_ref(entry)).collect())
 }
 
-fn keys_in(leaf: &Page, now: WallMs, has_elements: bool) -> Vec<Piece> {
+/// What a key's entry is sorted by.
+fn place_of(entry: &[u8]) -> (u64, &[u8]) {
+    (key_of(entry), EntryOrder::Directory.name(entry))
+}
+
+fn is_live(record: &KeyRecord, now: WallMs) -> bool {
+    !record.is_placeholder() && record.value.expires.is_none_or(|expires| expires >= now)
+}
+
+fn keys_in(leaf: &Page, pending: &VecDeque<PendingKey>, now: WallMs, has_elements: bool) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut keys = Vec::new();
     for entry in leaf.entries() {
         let Some((_, record)) = KeyRecord::decode(entry) else { continue };
-        if record.is_placeholder() || record.value.expires.is_some_and(|expires| expires < now) {
+        let is_pending = pending.binary_search_by_key(&place_of(entry), |key| (key.order, &key.name)).is_ok();
+        if is_pending || !is_live(&record, now) {
             continue;
         }
         keys.push(leaf.bytes().slice_ref(entry));
         if has_elements && let Some(elements) = Piece::of(&record.value) {
-            pieces.extend([Piece::Entries(std::mem::take(&mut keys)), elements]);
+            pieces.extend([Piece::Keys(std::mem::take(&mut keys)), elements]);
         }
     }
-    pieces.push(Piece::Entries(keys));
+    pieces.push(Piece::Keys(keys));
     pieces
 }
 

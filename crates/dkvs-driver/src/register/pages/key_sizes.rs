@@ -1,4 +1,4 @@
-//! Reads how much of a bundle each key takes. It reads only the directory, a few pages at a time.
+//! Reads how much of a bundle each key takes. It reads only the log and the directory, a few pages at a time.
 
 use bytes::Bytes;
 use dkvs_commands::transaction::KeyRecord;
@@ -52,13 +52,11 @@ impl KeySizes {
 
 fn size_in(entry: &Bytes) -> Option<KeySize> {
     let (name, record) = KeyRecord::decode(entry)?;
-    let expiry_len = record.encode_expiry(name).map_or(0, |expiry| expiry.len());
-    let tree_len = Descriptor::of(&record.value).map_or(0, |descriptor| descriptor.root.len);
     Some(KeySize {
         // The name is copied, because a slice would keep the whole page in memory.
         key: Bytes::copy_from_slice(name),
         kind: record.value.kind,
-        len: (entry.len() + expiry_len + tree_len) as u64,
+        len: record.stored_len(name) as u64,
         value_len: Descriptor::flat_len_of(&record.value) as u64,
     })
 }

@@ -307,17 +307,17 @@ fn need_of_tombstone(purpose: Option<Purpose>, name: &[u8], before: &Bytes, tomb
 }
 
 /// The [`Need`] of a tree that replaces the tree of the state `before`. `None` unless the change counts as a deletion:
-/// it removes more bytes than its new pages take, or removes keys of a bundle.
+/// it removes more bytes than its new pages take, or removes keys of a bundle. So does the checkpoint of a bundle's
+/// log, which frees what the logged deletions have left.
 fn need_of_removal(before: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -> Option<Need> {
     let was = Accepted::descriptor_in(before)?;
     let is = proposed.descriptor()?;
-    let removed_len = was.root.len.checked_sub(is.root.len)?;
-    if removed_len > total_len(&delta?.pages) {
-        Some(Need::Reclaim)
-    } else {
-        (proposed.head().kind == Some(Kind::BUNDLE) && is.key_count() < was.key_count())
-            .then_some(Need::Delete)
+    if was.root.len.saturating_sub(is.root.len) > total_len(&delta?.pages) {
+        return Some(Need::Reclaim);
     }
+    let is_bundle = proposed.head().kind == Some(Kind::BUNDLE);
+    (is_bundle && is.flat_len <= was.flat_len && (is.key_count() < was.key_count() || was.has_log()))
+        .then_some(Need::Delete)
 }
 
 fn too_late(TooLate(round): TooLate) -> Voted {

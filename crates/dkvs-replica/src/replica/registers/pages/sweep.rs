@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::page::{DIRECTORY_LEVEL, Page, PageId};
+use dkvs_proto::page::{DIRECTORY_LEVEL, HEAD_LEVEL, Page, PageId};
 use dkvs_proto::register::Head;
 use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, StoreError};
 use tokio::task::yield_now;
@@ -277,15 +277,15 @@ impl Replica {
     }
 
     /// Marks the next pages of a level, from the roots and from all parents. The leaves of a bundle's directory link to
-    /// the roots of collections, so they are parents of any lower level too.
+    /// the roots of collections, so they are parents of any lower level too. So is the head of a bundle's log.
     async fn mark_beyond(&self, sweep: &mut Sweep, horizon: &Horizon) -> Result<(), ReplicaError> {
         let Horizon(level) = *horizon;
         let pinned = self.state.borrow().registers.pages.pinned(&sweep.name);
         sweep.marks.borrow_mut().lift(horizon);
         sweep.marks.borrow_mut().keep_roots(pinned);
         self.pages_committed().await?;
-        let linking = Some(DIRECTORY_LEVEL).filter(|_| level + 1 < DIRECTORY_LEVEL);
-        for parents in linking.into_iter().chain(level.checked_add(1)) {
+        let linking = [HEAD_LEVEL, DIRECTORY_LEVEL].into_iter().filter(|linking| level < linking - 1);
+        for parents in linking.chain(level.checked_add(1)) {
             let mut after = None;
             loop {
                 let began = Instant::now();

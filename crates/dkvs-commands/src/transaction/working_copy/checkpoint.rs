@@ -1,0 +1,222 @@
+//! Ends an attempt on a bundle: it logs the changed keys, and writes the next slice of the
+//! [checkpoint](crate::collections::bundle::log).
+//!
+//! The log's bytes, and the time that passes, run up a *debt* of orders for the cursor to pass. Commits pay it, so that
+//! the log keeps about the length of one lap. A bundle that nobody writes has its debt paid by the purges, until its
+//! log ends.
+//!
+//! These keys go straight to the directory:
+//!
+//! | a key | because |
+//! |---|---|
+//! | that has or had pages | a page may have only one parent |
+//! | that a purge has deleted | the next purge would find it on the timeline again |
+//! | that expires soon, if clients are notified of that | purges read only the directory |
+//! | that the commit's own slice passes | it would not be pending anyway |
+//! | of a commit that exceeds a lap, or finds a large debt | the log must not grow without bound |
+
+use std::mem::take;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_proto::page::{Child, Descriptor};
+
+use super::{Contents, Source, TouchedKey, WorkingCopy};
+use crate::collections::bundle::directory;
+use crate::collections::bundle::entry::order;
+use crate::collections::bundle::log::head::{append, make_head};
+use crate::collections::bundle::log::record::{Header, LAP, change_len_max, encode_change, encode_mark};
+use crate::collections::bundle::log::{LAP_MS, Log, PendingKey};
+use crate::error::CommandError;
+use crate::events::Event;
+use crate::tree::{FILL_MAX, PageLimits};
+
+/// The least debt for which a commit writes a slice. Each slice also copies a path of the directory.
+const SLICE_MIN: u64 = LAP / 256;
+
+/// The least debt for which a purge makes a commit of its own. The commits of a busy bundle leave less.
+const IDLE_DEBT_MIN: u64 = LAP / 8;
+
+/// A commit that finds more debt logs no values.
+const DEBT_MAX: u64 = LAP / 4;
+
+/// A slice is written in *steps*, each with as many keys as a page may have entries. A purge makes this many.
+const PURGE_STEPS: usize = 16;
+
+/// A log stays below its bundle's limit divided by this, because purges do not see the keys in it.
+const LAPS_PER_BUNDLE: usize = 16;
+
+/// How an attempt logs and checkpoints.
+pub(super) struct Pace {
+    lap_len: usize,
+    /// The keys of one step.
+    step_count: usize,
+    /// The debt that a purge has asked to pay.
+    asked: Option<u64>,
+}
+
+impl Pace {
+    pub(super) fn new(limits: PageLimits) -> Self {
+        let lap_len = limits.lap_len.min(limits.bundle_len_max() / LAPS_PER_BUNDLE);
+        Self { lap_len, step_count: limits.entries_max, asked: None }
+    }
+
+    /// The debt of a record with `len` bytes. A short one counts as more, which bounds the number of records.
+    fn debt_of(&self, len: usize) -> u64 {
+        let len = len.max(FILL_MAX.min(self.lap_len / 16));
+        LAP / self.lap_len.max(1) as u64 * len.min(self.lap_len) as u64
+    }
+}
+
+impl WorkingCopy<'_> {
+    /// Keeps the log short enough for a cache that evicts beyond `len` bytes.
+    pub fn limit_log_to_cache(&mut self, len: usize) {
+        self.pace.lap_len = self.pace.lap_len.min(len / LAPS_PER_BUNDLE);
+    }
+
+    /// Makes the commit write its keys straight to the directory, and no slice unless that is
+    /// [asked for](Self::checkpoint). Its deletions then free their space at once.
+    pub fn bypass_log(&mut self) {
+        self.pace.lap_len = 0;
+    }
+
+    /// Makes the commit pay the debt of an idle log, or end a log whose keys a purge needs to see. `must_evict` says
+    /// that the directory has too few keys to evict. Returns whether it does either, so that more may be left to do.
+    pub fn checkpoint(&mut self, must_evict: bool) -> bool {
+        let Some(log) = &self.contents.log else { return false };
+        let is_urgent = self.totals.key_count == 0
+            || must_evict && log.may_expire_before(WallMs::MAX)
+            || self.growth.is_nearly_full() && log.may_expire_before(self.clock.earliest);
+        let debt = if is_urgent { LAP } else { self.debt() };
+        self.pace.asked = Some(debt).filter(|debt| *debt >= IDLE_DEBT_MIN);
+        self.totals.is_changed |= self.pace.asked.is_some();
+        self.pace.asked.is_some()
+    }
+
+    /// Stores the changed keys. Returns the new head, unless the bundle is left without a log.
+    pub(super) fn write_changes(&mut self) -> Result<Option<Child>, CommandError> {
+        if !self.is_bundle || !self.totals.is_changed || self.log_fault.is_some() && self.has_missed() {
+            return Ok(None);
+        }
+        let last = self.contents.log.as_ref().map(Log::header).unwrap_or_default();
+        let logged_len = self.choose_logged(last);
+        let debt =
+            if self.totals.key_count == 0 { LAP } else { self.pace.asked.unwrap_or_else(|| self.debt()) };
+        let debt = debt + if logged_len > 0 { self.pace.debt_of(logged_len) } else { 0 };
+        let mut next = Header { debt: debt.min(LAP), ..last };
+        self.write_slice(&mut next)?;
+
+        let mut changes = Vec::new();
+        for (name, key) in take(&mut self.contents.touched).into_iter().filter(|(_, key)| key.is_dirty()) {
+            let order = order(&name);
+            if key.must_move || last.passes(order, next) {
+                self.contents.touched.insert(name, key);
+            } else {
+                changes.push(encode_change(order, &name, key.record.as_ref(), key.stored_expiry));
+            }
+        }
+        self.write_directory()?;
+        if self.has_missed() {
+            return Ok(None);
+        }
+
+        let is_pending = |orders| !self.contents.pending(orders, 1, |_| true).0.is_empty();
+        if changes.is_empty() && !next.next_orders(LAP - last.way_to(next)).into_iter().any(is_pending) {
+            self.contents.log = None;
+            return self.anchor_if_empty().map(|()| None);
+        }
+        let marked = self.contents.marked.iter().map(|name| (order(name), name));
+        let marks = marked.filter(|(order, _)| !last.passes(*order, next));
+        // A key that was marked and then written again has both, and its later change must win.
+        changes.splice(..0, marks.map(|(order, name)| encode_mark(order, name)));
+        self.write_head(next, &changes)
+    }
+
+    /// Sends the changed keys that cannot be logged to the directory. Returns the bytes of the others.
+    fn choose_logged(&mut self, last: Header) -> usize {
+        let notifies = self.totals.event_flags.publishes(Event::EXPIRED);
+        let soon = if notifies { self.clock.now + 2 * LAP_MS } else { 0 };
+        let mut len = 0;
+        for (name, key) in self.contents.touched.iter_mut().filter(|(_, key)| key.is_dirty()) {
+            key.must_move |= key.source == Source::Tree
+                || Descriptor::root_of(key.value()).is_some()
+                || key.value().and_then(|value| value.expires).is_some_and(|expires| expires < soon);
+            len += if key.must_move { 0 } else { change_len_max(name, key.record.as_ref()) };
+        }
+        if len <= self.pace.lap_len && last.debt <= DEBT_MAX {
+            return len;
+        }
+        self.contents.touched.values_mut().for_each(|key| key.must_move = key.is_dirty());
+        0
+    }
+
+    /// The debt that the last record has left, and that of the time since.
+    fn debt(&self) -> u64 {
+        let Contents { root, log, .. } = &self.contents;
+        let now = self.tree.began_at();
+        let (debt, since) = match log {
+            Some(log) => (log.header().debt, log.written_at()),
+            None => (0, root.map_or(now, |root| root.id.made_at())),
+        };
+        // A clock that is behind the last writer's must not keep the log for ever.
+        LAP.min(debt + LAP.div_ceil(LAP_MS) * now.abs_diff(since).min(LAP_MS))
+    }
+
+    /// Pays as much of the debt as a commit should take, and moves the cursor so far.
+    fn write_slice(&mut self, header: &mut Header) -> Result<(), CommandError> {
+        let Pace { lap_len, step_count, asked } = self.pace;
+        let steps = match asked {
+            Some(_) => PURGE_STEPS,
+            None if lap_len == 0 || header.debt < SLICE_MIN => 0,
+            // It may write twice the commit's own keys, so that a debt shrinks, and no client waits for all of it.
+            None => 2 + 2 * self.contents.touched.len() / step_count,
+        };
+        for step in 0..steps {
+            if header.debt == 0 || step > 0 && self.tree.is_full() {
+                break;
+            }
+            let [orders, _] = header.next_orders(header.debt);
+            let is_current = |name: &[u8]| !self.contents.touched.get(name).is_some_and(TouchedKey::is_dirty);
+            let (keys, end) = self.contents.pending(orders.clone(), step_count, is_current);
+            self.write_pending(&keys)?;
+            header.cursor = header.cursor.wrapping_add(end - orders.start);
+            header.debt -= end - orders.start;
+        }
+        Ok(())
+    }
+
+    fn write_pending(&mut self, keys: &[PendingKey]) -> Result<(), CommandError> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let root = self.contents.root;
+        if self.has_missed() {
+            // The attempt will be repeated, so it only looks for the pages that it would miss next time.
+            self.search(|directory| keys.iter().try_for_each(|key| directory.look_up(&key.name).map(drop)))?;
+            return Ok(());
+        }
+        let records: Vec<(&Bytes, _)> = keys.iter().map(|key| (&key.name, key.record.as_ref())).collect();
+        match self.tree.attempt(None, |pager| directory::write(root, &records, pager))? {
+            Some(root) => self.contents.root = root,
+            None => keys.iter().for_each(|key| self.prefetch.offer_key(&key.name)),
+        }
+        Ok(())
+    }
+
+    fn write_head(&mut self, header: Header, changes: &[Vec<u8>]) -> Result<Option<Child>, CommandError> {
+        let Contents { root, log, .. } = &self.contents;
+        self.tree.attempt(None, |pager| {
+            let mut parts = Vec::new();
+            if let Some(log) = log {
+                // A page commit can keep only the children of pages that it has read.
+                pager.read(log.head());
+                parts = log.parts_before(header);
+            }
+            if !changes.is_empty() || log.as_ref().is_none_or(|log| log.header().cursor != header.cursor) {
+                let number = log.as_ref().map_or(0, |log| log.header().number + 1);
+                append(&mut parts, Header { number, ..header }, changes, pager);
+            }
+            Ok(make_head(*root, parts, pager))
+        })
+    }
+}

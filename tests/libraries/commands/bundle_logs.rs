@@ -1,0 +1,189 @@
+//! A bundle with a log has the same keys as one without, for any reader of any version, and its log stays short.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, LogCache, WorkingCopy};
+use dkvs_commands::tree::PageLimits;
+use dkvs_commands::{EventFlags, Reply};
+use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::register::Value;
+use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, PageIds};
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use super::bundles::{Database, batches, list, run, step_in_bundle};
+
+const LAP_MS: u64 = 5_000;
+
+fn with_lap(lap_len: usize) -> Database {
+    let mut database = Database::default();
+    database.owner.limits.lap_len = lap_len;
+    database
+}
+
+fn descriptor(database: &Database) -> Option<Descriptor> {
+    Descriptor::of(database.owner.value.as_ref()?)
+}
+
+fn log_len(database: &Database) -> usize {
+    let Some(bundle) = descriptor(database).filter(Descriptor::has_log) else { return 0 };
+    let parts = database.owner.pages[&bundle.root.id].subtrees().filter(|it| it.id.level() < DIRECTORY_LEVEL);
+    parts.map(|part| part.len).sum()
+}
+
+fn come_to_rest(database: &mut Database) {
+    database.now += LAP_MS;
+    while database.batch(|bundle| bundle.checkpoint(false)) {}
+    assert_eq!(log_len(database), 0);
+}
+
+/// All that a reader with these folds finds in a version.
+fn contents(database: &Database, version: Option<&Value>, logs: &LogCache) -> String {
+    let fetched = FetchedPages { pages: Arc::new(database.owner.pages.clone()), ..FetchedPages::default() };
+    let pages = AttemptPages::new(fetched, None, PageIds::default(), database.owner.limits);
+    let pages = pages.with_logs(logs.clone(), 0);
+    let mut bundle = WorkingCopy::of_bundle(version.cloned(), database.clock(), &pages);
+    let listed = (bundle.count(), list(&mut bundle), bundle.random_key(7).unwrap().is_some());
+    let read = |key: String| ["GET", "LRANGE 0 -1", "ZCARD", "PTTL"].map(|line| run(&mut bundle, &key, line));
+    format!("{listed:?} {:?}", Vec::from_iter((0..16).map(|number| format!("k{number}")).map(read)))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn each_version_is_the_same_in_the_writers_fold_in_a_new_one_and_without_a_log(
+        batches in batches(),
+        pauses in prop::collection::vec(select(vec![1, 1, 1, 1, 1, 600]), 30),
+        entries_max in 2..6_usize,
+        lap_len in select(vec![500, 2_000, 20_000]),
+    ) {
+        let mut databases = [lap_len, 0].map(|lap_len| {
+            let mut database = Database::default();
+            database.owner.limits = PageLimits { flat_len_max: 30, entries_max, lap_len, ..PageLimits::default() };
+            database
+        });
+        let mut versions = Vec::new();
+        for (batch, pause) in batches.iter().zip(pauses) {
+            for database in &mut databases {
+                database.now += pause;
+                database.batch(|bundle| {
+                    batch.iter().flat_map(|(steps, _)| steps).for_each(|step| _ = step_in_bundle(bundle, step));
+                });
+            }
+            let [logged, plain] = &databases;
+            let version = logged.owner.value.clone();
+            let own = contents(logged, version.as_ref(), &logged.logs);
+            prop_assert_eq!(&own, &contents(logged, version.as_ref(), &LogCache::default()));
+            let values = |contents: &str| contents.split_once(") [").unwrap().1.to_owned();
+            prop_assert_eq!(values(&own), values(&contents(plain, plain.owner.value.as_ref(), &plain.logs)));
+
+            versions.push(version);
+            let older = versions[versions.len().saturating_sub(3)].as_ref();
+            prop_assert_eq!(contents(logged, older, &logged.logs), contents(logged, older, &LogCache::default()));
+        }
+    }
+}
+
+#[test]
+fn a_commit_of_scattered_keys_writes_a_record_and_a_head() {
+    let mut database = Database::default();
+    database.fill(10_000, "SET value");
+    database.owner.limits.lap_len = 8 << 20;
+    let before = database.owner.pages.len();
+    database.batch(|bundle| {
+        (0..50).for_each(|number| _ = run(bundle, &format!("job:{}", 199 * number), "SET new"));
+    });
+    assert_eq!(database.owner.pages.len() - before, 2);
+    assert_eq!(database.ask("job:199", "GET"), Reply::Bulk("new".into()));
+}
+
+#[test]
+fn the_log_keeps_about_the_length_of_a_lap_even_if_all_keys_are_neighbors() {
+    const LAP_LEN: usize = 64 << 10;
+    let scattered = |number: usize| format!("{number}:1");
+    let neighbors =
+        |number: usize| format!("v1:{}", format!("{number:b}").replace('0', "a").replace('1', "b"));
+    for name in [scattered, neighbors] {
+        let mut database = with_lap(LAP_LEN);
+        for first in (0..10_000).step_by(20) {
+            database
+                .batch(|bundle| (first..first + 20).for_each(|it| _ = run(bundle, &name(it), "SET value")));
+            assert!(log_len(&database) < 3 * LAP_LEN / 2, "{} bytes after {first} keys", log_len(&database));
+        }
+        assert!(log_len(&database) > LAP_LEN / 2);
+        assert_eq!(database.batch(|bundle| list(bundle).len()), 10_000);
+    }
+}
+
+#[test]
+fn a_bundle_with_a_log_has_the_size_that_it_will_have_at_rest() {
+    let mut database = with_lap(8 << 10);
+    let long = format!("RPUSH {}", "x".repeat(5_000));
+    for (round, line) in ["SET value", "PEXPIRE 999999", "APPEND more", "DEL", &long].into_iter().enumerate()
+    {
+        for number in 0..100 - 20 * round {
+            database.ask(&format!("{number}:1"), line);
+        }
+    }
+    let busy = descriptor(&database).unwrap();
+    assert!(busy.has_log());
+    come_to_rest(&mut database);
+    let at_rest = descriptor(&database).unwrap();
+    assert_eq!((busy.flat_len, busy.key_count()), (at_rest.root.len, 80));
+}
+
+#[test]
+fn the_count_of_keys_follows_the_expiries_in_the_log() {
+    let mut database = with_lap(8 << 20);
+    // More keys expire than a batch purges.
+    database.fill(2_000, "SET value PX 10000");
+    come_to_rest(&mut database);
+    database.fill(1_500, "PERSIST");
+    database.ask("brief", "SET value PX 5");
+    assert!(log_len(&database) > 0);
+    database.now += 10_000;
+    assert_eq!(database.batch(|bundle| bundle.count().unwrap()), 1_500);
+}
+
+#[test]
+fn an_eviction_spares_a_key_whose_expiry_the_log_has_removed() {
+    let mut database = with_lap(8 << 20);
+    database.fill(2, "SET value EX 100");
+    come_to_rest(&mut database);
+    database.ask("job:0", "PERSIST");
+    database.ask("logged", "SET value EX 100");
+    let evict = |bundle: &mut WorkingCopy<'_>| {
+        let evicted = bundle.evict(&[EvictionGoal::of_len(0)], 1).unwrap();
+        bundle.checkpoint(evicted.is_short) || evicted.has_more
+    };
+    while database.batch(evict) {}
+    assert_eq!(database.batch(list), [Bytes::from("job:0")]);
+}
+
+#[test]
+fn an_expiry_that_clients_are_told_of_does_not_wait_for_the_checkpoint() {
+    let mut database = with_lap(8 << 20);
+    database.batch(|bundle| bundle.set_event_flags(EventFlags::parse(b"Ex", 1).unwrap())).unwrap();
+    database.ask("brief", "SET value PX 5");
+    database.now += 6;
+    assert_eq!(database.batch(|bundle| bundle.expired_count()), 1);
+}
+
+#[test]
+fn deleting_the_last_key_leaves_nothing() {
+    let mut database = with_lap(8 << 20);
+    database.fill(100, "SET value");
+    database.fill(100, "DEL");
+    assert_eq!(database.owner.value, None);
+}
+
+#[test]
+fn a_commit_may_log_more_keys_than_a_page_has_entries() {
+    let mut database = with_lap(64 << 20);
+    database.fill(70_000, "SET v");
+    database.logs = LogCache::default();
+    assert!(log_len(&database) > 0);
+    assert_eq!(database.ask("job:69999", "GET"), Reply::Bulk("v".into()));
+}
