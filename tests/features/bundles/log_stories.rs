@@ -51,9 +51,10 @@ async fn write_into_both(client: &Client) -> Redis {
 
 #[test]
 fn another_front_end_goes_on_from_the_log_of_one_that_has_stopped() {
-    play(layout(2, "ABC"), async |stage, client| {
+    play(layout(3, "ABC"), async |stage, client| {
         drop(write_into_both(&client).await);
-        let mut other = open_bundle(&stage.register_client()).await;
+        let client = stage.register_client();
+        let mut other = open_bundle(&client).await;
         for (command, reply) in
             [("DBSIZE", ":600"), ("EXISTS 0:1 1:1 2:1", ":2"), ("APPEND 2:1 !", ":7"), ("DEL 1:1 5:1", ":1")]
         {

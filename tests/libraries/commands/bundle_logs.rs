@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs_commands::Reply;
 use dkvs_commands::transaction::{AttemptPages, FetchedPages, LogCache, WorkingCopy};
 use dkvs_commands::tree::PageLimits;
-use dkvs_commands::{EventFlags, Reply};
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::register::Value;
 use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, PageIds};
@@ -34,7 +34,8 @@ fn log_len(database: &Database) -> usize {
 
 fn come_to_rest(database: &mut Database) {
     database.now += LAP_MS;
-    while database.batch(|bundle| bundle.checkpoint(false)) {}
+    let checkpoint = |bundle: &mut WorkingCopy<'_>| bundle.checkpoint();
+    while database.batch(checkpoint) {}
     assert_eq!(log_len(database), 0);
 }
 
@@ -154,21 +155,19 @@ fn an_eviction_spares_a_key_whose_expiry_the_log_has_removed() {
     come_to_rest(&mut database);
     database.ask("job:0", "PERSIST");
     database.ask("logged", "SET value EX 100");
-    let evict = |bundle: &mut WorkingCopy<'_>| {
-        let evicted = bundle.evict(&[EvictionGoal::of_len(0)], 1).unwrap();
-        bundle.checkpoint(evicted.is_short) || evicted.has_more
-    };
-    while database.batch(evict) {}
+    let evicted = database.batch(|bundle| bundle.evict(&[EvictionGoal::of_len(0)], 1).unwrap());
+    assert_eq!((evicted.count, evicted.has_more), (2, false));
     assert_eq!(database.batch(list), [Bytes::from("job:0")]);
 }
 
 #[test]
-fn an_expiry_that_clients_are_told_of_does_not_wait_for_the_checkpoint() {
+fn a_purge_finds_the_expiries_in_the_log_behind_outdated_ones() {
     let mut database = with_lap(8 << 20);
-    database.batch(|bundle| bundle.set_event_flags(EventFlags::parse(b"Ex", 1).unwrap())).unwrap();
+    database.fill(1_000, "SET value PX 3");
+    database.fill(1_000, "PERSIST");
     database.ask("brief", "SET value PX 5");
     database.now += 6;
-    assert_eq!(database.batch(|bundle| bundle.expired_count()), 1);
+    assert_eq!(database.batch(|bundle| (bundle.expired_count(), bundle.count())), (1, Ok(1_000)));
 }
 
 #[test]

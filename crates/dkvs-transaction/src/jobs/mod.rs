@@ -401,7 +401,7 @@ impl Job {
             Self::Purge { chunks, goals } => {
                 let has_more_expired = copy.purge_chunks(*chunks)?;
                 let evicted = copy.evict(goals, *chunks)?;
-                let has_more_logged = copy.checkpoint(evicted.is_short);
+                let has_more_logged = copy.checkpoint();
                 let has_more = has_more_expired || evicted.has_more || has_more_logged;
                 Ok((Done::Purged { has_more, evicted_count: evicted.count }, 0))
             }

@@ -17,13 +17,13 @@ use crate::tree::{PageLimits, Pager, Splice, Tree, build_from};
 
 /// Expired keys are removed in *chunks*, because removing them reads them. A chunk has as many keys as a page may have
 /// entries, or this many bytes.
-pub(super) const CHUNK_LEN: usize = 1 << 20;
+pub(crate) const CHUNK_LEN: usize = 1 << 20;
 
 pub(crate) struct Directory<'a> {
     pub(crate) tree: Tree<'a>,
 }
 
-/// The first keys on a timeline that are *due*: their expiry has passed, or they must be evicted.
+/// The first keys on a timeline that are *due*: their expiry has passed.
 #[derive(Default)]
 pub(crate) struct DueKeys {
     pub(crate) names: Vec<Bytes>,

@@ -161,6 +161,11 @@ impl Timeline {
     pub(crate) fn key(self, expires: WallMs) -> u64 {
         (self as u64) << 62 | expires.min((1 << 62) - 2)
     }
+
+    /// Undoes [`key`](Self::key).
+    pub(crate) fn time_of(self, key: u64) -> WallMs {
+        key.saturating_sub(self.key(0))
+    }
 }
 
 /// A key's place in the directory, which is also the cursor of `SCAN`. It has 52 bits:

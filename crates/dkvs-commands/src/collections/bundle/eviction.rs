@@ -2,16 +2,15 @@
 //! lists the keys by expiry.
 //!
 //! An owner only [estimates](expiry_runs) them, to weigh them against the values of its other caches. A front end then
-//! [lists](Directory::first_to_evict) and deletes them.
+//! [lists](Directory::first_expiring) and deletes them.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::eviction::EvictionGoal;
 use dkvs_proto::page::{Descriptor, PageIds, key_of};
 
-use super::directory::{CHUNK_LEN, Directory, DueKeys, chunks_of};
+use super::directory::{Directory, chunks_of};
 use super::entry::{KeyRecord, Timeline, order};
 use super::log::head::directory_below;
 use crate::tree::{PageLimits, PageSource, Pager};
@@ -51,7 +50,7 @@ pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Opt
         // Only the run's last key is measured. A few long values may have most of the bytes, and that key is seldom one
         // of them. So each other key counts as at least the average.
         let others_len = (count as u64 - 1) * last_len.max(average_len);
-        let run = ExpiryRun { expires: expiry_in(last), len: last_len + others_len };
+        let run = ExpiryRun { expires: Timeline::Values.time_of(key_of(last)), len: last_len + others_len };
         found_len += run.len;
         runs.push(run);
     }
@@ -70,31 +69,18 @@ pub fn chunks_added(before: Option<Descriptor>, after: Descriptor, limits: PageL
 }
 
 impl Directory<'_> {
-    /// The first chunks of the keys that must be evicted to meet any of these goals, from a bundle of `len` bytes.
-    pub(crate) fn first_to_evict(&self, len: usize, goals: &[EvictionGoal], chunks: usize) -> DueKeys {
-        let count = self.tree.root.count;
+    /// The first `count` values that expire, each with its tree key on the timeline.
+    pub(crate) fn first_expiring(&self, count: usize) -> Vec<(u64, Bytes)> {
         let timeline = self.expiries();
-        let mut due = DueKeys::default();
+        // With a page missing, the positions are wrong, and would request pages that are not needed.
         if self.tree.pager.has_fault() {
-            return due;
+            return Vec::new();
         }
-        let count_max = chunks * self.tree.pager.limits.entries_max;
-        let mut freed_len = 0;
-        // One extra entry shows whether more keys must be evicted.
-        for expiry in self.tree.entries(&(timeline.start..timeline.end.min(timeline.start + count_max + 1))) {
-            let left_len = (len as u64).saturating_sub(freed_len);
-            if !goals.iter().any(|goal| goal.evicts(left_len, expiry_in(expiry))) {
-                break;
-            }
-            if due.names.len() == count_max || freed_len > (chunks * CHUNK_LEN) as u64 {
-                due.has_more = true;
-                break;
-            }
-            due.names.push(Bytes::copy_from_slice(KeyRecord::name_in(expiry)));
-            // After a page miss, assuming the average keeps this loop from asking for many more pages than it needs.
-            freed_len += self.freed_len(expiry).unwrap_or((len / count.max(1)) as u64);
-        }
-        due
+        let entries = self.tree.entries(&(timeline.start..timeline.end.min(timeline.start + count)));
+        entries
+            .into_iter()
+            .map(|entry| (key_of(entry), Bytes::copy_from_slice(KeyRecord::name_in(entry))))
+            .collect()
     }
 
     /// The positions of the expiries of all values.
@@ -108,8 +94,4 @@ impl Directory<'_> {
         let entry = self.find(order(name), name).1?;
         Some(KeyRecord::decode(entry)?.1.stored_len(name) as u64)
     }
-}
-
-fn expiry_in(entry: &[u8]) -> WallMs {
-    key_of(entry).saturating_sub(Timeline::Values.key(0))
 }

@@ -51,11 +51,6 @@ impl Growth {
         }
     }
 
-    /// Whether the bundle refuses some writes.
-    pub(super) fn is_nearly_full(&self) -> bool {
-        self.reserves_left < 2
-    }
-
     pub(super) fn reset(&mut self) {
         self.refusal = None;
         self.frees = false;

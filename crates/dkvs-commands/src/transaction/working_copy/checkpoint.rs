@@ -10,15 +10,13 @@
 //! | a key | because |
 //! |---|---|
 //! | that has or had pages | a page may have only one parent |
-//! | that a purge has deleted | the next purge would find it on the timeline again |
-//! | that expires soon, if clients are notified of that | purges read only the directory |
+//! | whose stale entry on a timeline a purge has met | the next purge would meet it again |
 //! | that the commit's own slice passes | it would not be pending anyway |
 //! | of a commit that exceeds a lap, or finds a large debt | the log must not grow without bound |
 
 use std::mem::take;
 
 use bytes::Bytes;
-use dkvs_core::causal::hlc::WallMs;
 use dkvs_proto::page::{Child, Descriptor};
 
 use super::{Contents, Source, TouchedKey, WorkingCopy};
@@ -28,7 +26,6 @@ use crate::collections::bundle::log::head::{append, make_head};
 use crate::collections::bundle::log::record::{Header, LAP, change_len_max, encode_change, encode_mark};
 use crate::collections::bundle::log::{LAP_MS, Log, PendingKey};
 use crate::error::CommandError;
-use crate::events::Event;
 use crate::tree::{FILL_MAX, PageLimits};
 
 /// The least debt for which a commit writes a slice. Each slice also copies a path of the directory.
@@ -43,22 +40,21 @@ const DEBT_MAX: u64 = LAP / 4;
 /// A slice is written in *steps*, each with as many keys as a page may have entries. A purge makes this many.
 const PURGE_STEPS: usize = 16;
 
-/// A log stays below its bundle's limit divided by this, because purges do not see the keys in it.
-const LAPS_PER_BUNDLE: usize = 16;
+/// A cache's lap is at most its size divided by this, because owners weigh only its directory against other caches.
+const LAPS_PER_CACHE: usize = 16;
 
 /// How an attempt logs and checkpoints.
 pub(super) struct Pace {
     lap_len: usize,
     /// The keys of one step.
     step_count: usize,
-    /// The debt that a purge has asked to pay.
-    asked: Option<u64>,
+    /// Whether a purge has asked to pay the debt.
+    is_asked: bool,
 }
 
 impl Pace {
     pub(super) fn new(limits: PageLimits) -> Self {
-        let lap_len = limits.lap_len.min(limits.bundle_len_max() / LAPS_PER_BUNDLE);
-        Self { lap_len, step_count: limits.entries_max, asked: None }
+        Self { lap_len: limits.lap_len, step_count: limits.entries_max, is_asked: false }
     }
 
     /// The debt of a record with `len` bytes. A short one counts as more, which bounds the number of records.
@@ -71,7 +67,7 @@ impl Pace {
 impl WorkingCopy<'_> {
     /// Keeps the log short enough for a cache that evicts beyond `len` bytes.
     pub fn limit_log_to_cache(&mut self, len: usize) {
-        self.pace.lap_len = self.pace.lap_len.min(len / LAPS_PER_BUNDLE);
+        self.pace.lap_len = self.pace.lap_len.min(len / LAPS_PER_CACHE);
     }
 
     /// Makes the commit write its keys straight to the directory, and no slice unless that is
@@ -80,17 +76,12 @@ impl WorkingCopy<'_> {
         self.pace.lap_len = 0;
     }
 
-    /// Makes the commit pay the debt of an idle log, or end a log whose keys a purge needs to see. `must_evict` says
-    /// that the directory has too few keys to evict. Returns whether it does either, so that more may be left to do.
-    pub fn checkpoint(&mut self, must_evict: bool) -> bool {
-        let Some(log) = &self.contents.log else { return false };
-        let is_urgent = self.totals.key_count == 0
-            || must_evict && log.may_expire_before(WallMs::MAX)
-            || self.growth.is_nearly_full() && log.may_expire_before(self.clock.earliest);
-        let debt = if is_urgent { LAP } else { self.debt() };
-        self.pace.asked = Some(debt).filter(|debt| *debt >= IDLE_DEBT_MIN);
-        self.totals.is_changed |= self.pace.asked.is_some();
-        self.pace.asked.is_some()
+    /// Makes the commit pay the debt of an idle log. Returns whether there is one, so that more may be left to pay.
+    pub fn checkpoint(&mut self) -> bool {
+        let debt = if self.contents.log.is_some() { self.debt() } else { 0 };
+        self.pace.is_asked = debt >= IDLE_DEBT_MIN;
+        self.totals.is_changed |= self.pace.is_asked;
+        self.pace.is_asked
     }
 
     /// Stores the changed keys. Returns the new head, unless the bundle is left without a log.
@@ -98,11 +89,13 @@ impl WorkingCopy<'_> {
         if !self.is_bundle || !self.totals.is_changed || self.log_fault.is_some() && self.has_missed() {
             return Ok(None);
         }
+        if let Some(head) = self.contents.log.as_ref().map(Log::head) {
+            // A page commit can keep only the children of pages that the attempt has read.
+            self.tree.attempt(None, |pager| Ok(pager.read(head)))?;
+        }
         let last = self.contents.log.as_ref().map(Log::header).unwrap_or_default();
         let logged_len = self.choose_logged(last);
-        let debt =
-            if self.totals.key_count == 0 { LAP } else { self.pace.asked.unwrap_or_else(|| self.debt()) };
-        let debt = debt + if logged_len > 0 { self.pace.debt_of(logged_len) } else { 0 };
+        let debt = self.debt() + if logged_len > 0 { self.pace.debt_of(logged_len) } else { 0 };
         let mut next = Header { debt: debt.min(LAP), ..last };
         self.write_slice(&mut next)?;
 
@@ -112,9 +105,11 @@ impl WorkingCopy<'_> {
             if key.must_move || last.passes(order, next) {
                 self.contents.touched.insert(name, key);
             } else {
-                changes.push(encode_change(order, &name, key.record.as_ref(), key.stored_expiry));
+                changes.push((order, encode_change(order, &name, key.record.as_ref(), key.stored_expiry)));
             }
         }
+        // A fold takes its changes faster in the order of its index.
+        changes.sort_unstable();
         self.write_directory()?;
         if self.has_missed() {
             return Ok(None);
@@ -128,19 +123,16 @@ impl WorkingCopy<'_> {
         let marked = self.contents.marked.iter().map(|name| (order(name), name));
         let marks = marked.filter(|(order, _)| !last.passes(*order, next));
         // A key that was marked and then written again has both, and its later change must win.
-        changes.splice(..0, marks.map(|(order, name)| encode_mark(order, name)));
+        let marks = marks.map(|(order, name)| encode_mark(order, name));
+        let changes = Vec::from_iter(marks.chain(changes.into_iter().map(|(_, change)| change)));
         self.write_head(next, &changes)
     }
 
     /// Sends the changed keys that cannot be logged to the directory. Returns the bytes of the others.
     fn choose_logged(&mut self, last: Header) -> usize {
-        let notifies = self.totals.event_flags.publishes(Event::EXPIRED);
-        let soon = if notifies { self.clock.now + 2 * LAP_MS } else { 0 };
         let mut len = 0;
         for (name, key) in self.contents.touched.iter_mut().filter(|(_, key)| key.is_dirty()) {
-            key.must_move |= key.source == Source::Tree
-                || Descriptor::root_of(key.value()).is_some()
-                || key.value().and_then(|value| value.expires).is_some_and(|expires| expires < soon);
+            key.must_move |= key.source == Source::Tree || Descriptor::root_of(key.value()).is_some();
             len += if key.must_move { 0 } else { change_len_max(name, key.record.as_ref()) };
         }
         if len <= self.pace.lap_len && last.debt <= DEBT_MAX {
@@ -150,8 +142,11 @@ impl WorkingCopy<'_> {
         0
     }
 
-    /// The debt that the last record has left, and that of the time since.
+    /// The debt that the last record has left, and that of the time since. A bundle without keys owes its whole log.
     fn debt(&self) -> u64 {
+        if self.totals.key_count == 0 {
+            return LAP;
+        }
         let Contents { root, log, .. } = &self.contents;
         let now = self.tree.began_at();
         let (debt, since) = match log {
@@ -164,12 +159,14 @@ impl WorkingCopy<'_> {
 
     /// Pays as much of the debt as a commit should take, and moves the cursor so far.
     fn write_slice(&mut self, header: &mut Header) -> Result<(), CommandError> {
-        let Pace { lap_len, step_count, asked } = self.pace;
-        let steps = match asked {
-            Some(_) => PURGE_STEPS,
-            None if lap_len == 0 || header.debt < SLICE_MIN => 0,
+        let Pace { lap_len, step_count, is_asked } = self.pace;
+        let steps = if is_asked {
+            PURGE_STEPS
+        } else if lap_len == 0 || header.debt < SLICE_MIN {
+            0
+        } else {
             // It may write twice the commit's own keys, so that a debt shrinks, and no client waits for all of it.
-            None => 2 + 2 * self.contents.touched.len() / step_count,
+            2 + 2 * self.contents.touched.len() / step_count
         };
         for step in 0..steps {
             if header.debt == 0 || step > 0 && self.tree.is_full() {
@@ -206,12 +203,7 @@ impl WorkingCopy<'_> {
     fn write_head(&mut self, header: Header, changes: &[Vec<u8>]) -> Result<Option<Child>, CommandError> {
         let Contents { root, log, .. } = &self.contents;
         self.tree.attempt(None, |pager| {
-            let mut parts = Vec::new();
-            if let Some(log) = log {
-                // A page commit can keep only the children of pages that it has read.
-                pager.read(log.head());
-                parts = log.parts_before(header);
-            }
+            let mut parts = log.as_ref().map_or_else(Vec::new, |log| log.parts_before(header));
             if !changes.is_empty() || log.as_ref().is_none_or(|log| log.header().cursor != header.cursor) {
                 let number = log.as_ref().map_or(0, |log| log.header().number + 1);
                 append(&mut parts, Header { number, ..header }, changes, pager);

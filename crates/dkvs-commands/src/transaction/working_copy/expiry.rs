@@ -1,17 +1,17 @@
 //! Removes the expired keys of a bundle, which is called *purging*, and evicts those that expire next. No server does
 //! that, so front ends do it in their transactions, in bounded groups of keys called *chunks*.
 //!
-//! They read only the directory's timelines, which a key in the log reaches within a lap. An entry there is *stale* if
-//! the key has been deleted or has got another expiry since. Such a key is brought to the directory, which removes the
-//! entry.
+//! They read the timelines of the directory and of the log. An entry in the directory is *stale* if its key has been
+//! deleted or has got another expiry since. Such a key is brought to the directory, which removes the entry.
 
 use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_proto::page::Descriptor;
 
 use super::WorkingCopy;
-use crate::collections::bundle::directory::{Directory, chunks_of};
+use crate::collections::bundle::directory::{CHUNK_LEN, Directory, chunks_of};
 use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
 use crate::events::Event;
@@ -32,8 +32,6 @@ pub struct Evicted {
     pub count: u64,
     /// Whether more keys must be evicted.
     pub has_more: bool,
-    /// Whether the directory has too few keys to evict.
-    pub is_short: bool,
 }
 
 /// What an attempt has written with an expiry, and so leaves for later purges.
@@ -92,31 +90,55 @@ impl WorkingCopy<'_> {
                 has_more |= self.move_if_stale(name) && due.has_more;
             }
         }
+        let count_max = chunks * self.purge_debt.limits.entries_max;
+        for timeline in [Timeline::Values, Timeline::Placeholders] {
+            let logged = self.first_logged(timeline, earliest, count_max);
+            for (_, name) in &logged {
+                has_more |= self.delete_if_expired(name)? && logged.len() == count_max;
+            }
+        }
         self.purge_debt.is_caught_up = !has_more;
         Ok(has_more)
     }
 
     /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most the given number of
-    /// `chunks`. It reads only the directory, so nothing but a purge may precede it in an attempt.
+    /// `chunks`. It does not see the attempt's own expiries, so nothing but a purge may precede it.
     pub fn evict(&mut self, goals: &[EvictionGoal], chunks: usize) -> Result<Evicted, CommandError> {
         let len = self.totals.len;
         if goals.iter().all(|goal| len as u64 <= goal.len_max) {
             return Ok(Evicted::default());
         }
-        let due =
-            self.search(|directory| Ok(directory.first_to_evict(len, goals, chunks)))?.unwrap_or_default();
-        let mut count = 0;
-        for name in &due.names {
-            if self.record(name)?.is_some() && !self.move_if_stale(name) {
+        let count_max = chunks * self.purge_debt.limits.entries_max;
+        // One extra key shows whether more must be evicted.
+        let Some(mut candidates) = self.search(|directory| Ok(directory.first_expiring(count_max + 1)))?
+        else {
+            return Ok(Evicted::default());
+        };
+        candidates.extend(self.first_logged(Timeline::Values, WallMs::MAX, count_max + 1));
+        candidates.sort();
+
+        let average_len = len / usize::try_from(self.totals.key_count.max(1)).unwrap_or(usize::MAX);
+        let mut missed_len = 0;
+        let mut evicted = Evicted::default();
+        for (index, (expiry, name)) in candidates.iter().enumerate() {
+            let left_len = self.totals.len.saturating_sub(missed_len);
+            if !goals.iter().any(|goal| goal.evicts(left_len as u64, Timeline::Values.time_of(*expiry))) {
+                break;
+            }
+            if index == count_max || len.saturating_sub(left_len) > chunks * CHUNK_LEN {
+                evicted.has_more = self.is_changed();
+                break;
+            }
+            if self.record(name)?.is_some_and(|record| record.expiry_key() == Some(*expiry)) {
                 self.write(name, None)?;
                 self.note_event(Event::EVICTED, name);
-                count += 1;
+                evicted.count += 1;
             }
             self.move_if_stale(name);
+            // After a page miss, assuming the average keeps this loop from asking for many more pages than it needs.
+            missed_len += if self.contents.touched.contains_key(name) { 0 } else { average_len };
         }
-        let has_stale = count < due.names.len() as u64;
-        let is_short = !due.has_more && goals.iter().any(|goal| self.totals.len as u64 > goal.len_max);
-        Ok(Evicted { count, has_more: (due.has_more || has_stale) && self.is_changed(), is_short })
+        Ok(evicted)
     }
 
     /// The number of chunks of expired keys to purge after this attempt, beside its own, to keep pace with its writes.
@@ -148,10 +170,15 @@ impl WorkingCopy<'_> {
         self.clock.has_passed(expires, record.timekeeper)
     }
 
-    fn delete_if_expired(&mut self, name: &Bytes) -> Result<(), CommandError> {
+    fn first_logged(&self, timeline: Timeline, time: WallMs, count: usize) -> Vec<(u64, Bytes)> {
+        self.contents.log.as_ref().map_or_else(Vec::new, |log| log.first_expiring(timeline, time, count))
+    }
+
+    /// Returns whether the key is gone.
+    fn delete_if_expired(&mut self, name: &Bytes) -> Result<bool, CommandError> {
         match self.record(name)? {
-            Some(record) if self.has_expired(&record) => self.write(name, None),
-            Some(_) | None => Ok(()),
+            Some(record) if self.has_expired(&record) => self.write(name, None).map(|()| true),
+            record => Ok(record.is_none()),
         }
     }
 

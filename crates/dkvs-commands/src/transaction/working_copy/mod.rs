@@ -34,7 +34,7 @@ mod journal;
 
 mod event_flags;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -42,6 +42,7 @@ use dkvs_core::register::Value;
 use dkvs_core::register::state::Reading;
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor};
+use rustc_hash::FxHashMap;
 
 use self::capacity::Growth;
 use self::checkpoint::Pace;
@@ -105,7 +106,7 @@ struct Contents {
     /// The pending keys of the log that the attempt has written to the directory.
     marked: BTreeSet<Bytes>,
     /// The keys that the attempt has looked up.
-    touched: BTreeMap<Bytes, TouchedKey>,
+    touched: FxHashMap<Bytes, TouchedKey>,
 }
 
 #[derive(Clone, Default)]

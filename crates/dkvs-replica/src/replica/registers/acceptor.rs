@@ -315,9 +315,9 @@ fn need_of_removal(before: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -
     if was.root.len.saturating_sub(is.root.len) > total_len(&delta?.pages) {
         return Some(Need::Reclaim);
     }
-    let is_bundle = proposed.head().kind == Some(Kind::BUNDLE);
-    (is_bundle && is.flat_len <= was.flat_len && (is.key_count() < was.key_count() || was.has_log()))
-        .then_some(Need::Delete)
+    let has_fewer_keys = is.key_count() < was.key_count() && is.flat_len <= was.flat_len;
+    let is_checkpoint = was.has_log() && is.flat_len == was.flat_len;
+    (proposed.head().kind == Some(Kind::BUNDLE) && has_fewer_keys || is_checkpoint).then_some(Need::Delete)
 }
 
 fn too_late(TooLate(round): TooLate) -> Voted {

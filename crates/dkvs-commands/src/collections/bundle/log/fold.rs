@@ -3,7 +3,7 @@
 //! over the newer changes.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::successors;
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,6 +21,8 @@ pub(super) struct Fold {
     records: VecDeque<Arc<Record>>,
     /// The newest change with each order.
     newest: BTreeMap<u64, Place>,
+    /// The changes that have an expiry, by its tree key. Outdated ones stay until a search meets them.
+    timelines: BTreeSet<(u64, Place)>,
     /// The bytes of the records.
     pub(super) len: usize,
 }
@@ -35,7 +37,7 @@ pub(super) struct Record {
     earlier: Vec<Option<Place>>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     number: u64,
     index: u32,
@@ -77,7 +79,9 @@ impl Fold {
         let first_expiry =
             changes.iter().flat_map(|change| [change.expiry(), change.stored_expiry]).flatten().min();
         let link = |(change, index): (&Change<'_>, u32)| {
-            self.newest.insert(change.order, Place { number: header.number, index })
+            let place = Place { number: header.number, index };
+            self.timelines.extend(change.expiry().map(|expiry| (expiry, place)));
+            self.newest.insert(change.order, place)
         };
         let earlier = changes.iter().zip(0..).map(link).collect();
         self.len += page.bytes().len();
@@ -95,7 +99,10 @@ impl Fold {
             && let Some(record) = self.records.pop_front()
         {
             self.len -= record.page.bytes().len();
-            for change in record.changes() {
+            for (change, index) in record.changes().zip(0..) {
+                if let Some(expiry) = change.expiry() {
+                    self.timelines.remove(&(expiry, Place { number: record.header.number, index }));
+                }
                 if let Entry::Occupied(newest) = self.newest.entry(change.order)
                     && newest.get().number == record.header.number
                 {
@@ -103,6 +110,34 @@ impl Fold {
                 }
             }
         }
+    }
+
+    /// The first `count` keys with these expiries, among the changes up to the record `last`. `current` returns `None`
+    /// for a change that is outdated, and so will be in all later versions.
+    pub(super) fn first_expiring<K>(
+        &mut self,
+        expiries: Range<u64>,
+        count: usize,
+        last: u64,
+        current: impl Fn(&Self, &Record, Change<'_>) -> Option<K>,
+    ) -> Vec<K> {
+        let mut keys = Vec::new();
+        let mut outdated = Vec::new();
+        let range = (expiries.start, Place::default())..(expiries.end, Place::default());
+        for &(expiry, place) in self.timelines.range(range).filter(|(_, place)| place.number <= last) {
+            if keys.len() == count {
+                break;
+            }
+            let change = self.changes_from(Some(place)).next();
+            match change.and_then(|(record, change)| current(self, record, change)) {
+                Some(key) => keys.push(key),
+                None => outdated.push((expiry, place)),
+            }
+        }
+        for entry in &outdated {
+            self.timelines.remove(entry);
+        }
+        keys
     }
 
     /// The changes with this order, the newest first.

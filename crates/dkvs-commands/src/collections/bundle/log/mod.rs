@@ -125,22 +125,22 @@ impl Log {
         for record in self.records(&fold).filter(|record| is_due(record.first_expiry)) {
             for change in record.changes() {
                 let further = i64::from(is_due(change.expiry())) - i64::from(is_due(change.stored_expiry));
-                let is_newest = || {
-                    self.newest(&fold, change.order, change.name)
-                        .is_some_and(|(newest, _)| newest.header == record.header)
-                };
-                count += if further != 0 && is_newest() && is_wanted(change.name) { further } else { 0 };
+                if further != 0 && self.is_newest(&fold, record, &change) && is_wanted(change.name) {
+                    count += further;
+                }
             }
         }
         count
     }
 
-    /// Whether a pending value may expire before `time`.
-    pub(crate) fn may_expire_before(&self, time: WallMs) -> bool {
-        let fold = lock(&self.fold);
-        self.records(&fold)
-            .filter_map(|record| record.first_expiry)
-            .any(|first| first < Timeline::Values.key(time))
+    /// The first `count` pending keys on a timeline that expire before `time`, each with its tree key there. A version
+    /// that is no longer the newest may find too few.
+    pub(crate) fn first_expiring(&self, timeline: Timeline, time: WallMs, count: usize) -> Vec<(u64, Bytes)> {
+        let expiries = timeline.key(0)..timeline.key(time);
+        lock(&self.fold).first_expiring(expiries, count, self.last.header.number, |fold, record, change| {
+            let key = (change.expiry()?, record.page.bytes().slice_ref(change.name));
+            self.is_newest(fold, record, &change).then_some(key)
+        })
     }
 
     /// The order of a logged key, which `random` picks.
@@ -202,6 +202,11 @@ impl Log {
 
     fn newest<'f>(&self, fold: &'f Fold, order: u64, name: &[u8]) -> Option<(&'f Record, Change<'f>)> {
         self.pending_in(fold.history(order)).find(|(_, change)| change.name == name)
+    }
+
+    /// Whether a change of `record` gives its key the state that it has in this version.
+    fn is_newest(&self, fold: &Fold, record: &Record, change: &Change<'_>) -> bool {
+        self.newest(fold, change.order, change.name).is_some_and(|(newest, _)| newest.header == record.header)
     }
 
     /// The changes of a history that this version has, and that its checkpoint has not passed.
