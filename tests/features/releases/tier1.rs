@@ -99,6 +99,26 @@ async fn has_long_strings(redis: SocketAddr) {
     RawClient::connect(redis).await.check(&table).await;
 }
 
+#[tokio::test]
+async fn a_bundle_whose_writer_was_killed_in_mid_lap_opens_whole() {
+    let (_directory, mut fleet) = server_on("store-12/mid-lap");
+    let redis = fleet.configure_redis()[0];
+    fleet.start(&[0]);
+    let size = async || RawClient::connect(redis).await.last("DBSIZE").await.parse::<u64>().ok();
+    assert_eq!(eventually("the bundle's size", size).await, 103);
+    let table = [
+        ("MGET 0:1 1:1 2:1 renewed counter last", "[stored, logged, nil, logged, 16, word]"),
+        ("EXPIRETIME renewed", "5000000000"),
+        ("LLEN list", "2"),
+    ];
+    // The write ends the log, whose lap is long over.
+    for _ in 0..2 {
+        RawClient::connect(redis).await.check(&table).await;
+        RawClient::connect(redis).await.check(&[("SET last word; DBSIZE", "103")]).await;
+    }
+    assert!(fleet.terminate(0).success());
+}
+
 #[test]
 fn data_of_every_format_opens_whole() {
     let layouts = [

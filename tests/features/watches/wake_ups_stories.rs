@@ -132,7 +132,8 @@ fn a_bundle_that_is_busy_with_other_keys_sends_no_notices_and_its_waiter_outlast
         let writes = async {
             messages_of_writes(500).await;
             let beside = messages_of_writes(100).await;
-            assert!(10 * beside < 13 * alone, "{beside} messages, and {alone} without the waiter");
+            // Its polls fetch the new records of the log. Notices would more than double the messages.
+            assert!(2 * beside < 3 * alone, "{beside} messages, and {alone} without the waiter");
             stage.link(WAITING, &owners, Link::Cut);
             sleep(50 * A_MOMENT).await;
             stage.link(WAITING, &owners, Link::Whole);
