@@ -11,7 +11,9 @@ use dkvs_proto::message::front_end::TopicKind;
 use tokio::time::Instant;
 
 use crate::lock;
-use crate::session::EVENT_PREFIXES;
+
+/// The channels of keyspace events begin with one of these, and go on with their database.
+pub(crate) const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
 /// After its use has ended, an old number counts as in use for this long.
 const IN_USE_FOR: Duration = Duration::from_secs(60);

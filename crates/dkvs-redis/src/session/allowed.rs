@@ -12,9 +12,7 @@ use dkvs_transaction::failure::{Failure, FailureKind};
 
 use crate::commands::spec::{Execution, Handler, Spec};
 use crate::keyspace::databases;
-
-/// The channels of keyspace events begin with one of these, and go on with their database.
-pub(crate) const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
+use crate::keyspace::old_use::EVENT_PREFIXES;
 
 /// A credential's limit, in the cluster's present numbering.
 #[derive(Clone, Copy)]

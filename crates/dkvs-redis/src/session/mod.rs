@@ -11,7 +11,7 @@ use dkvs_core::keyspace::RegisterName;
 use dkvs_resp::Version;
 use dkvs_transaction::jobs::Watched;
 
-pub(crate) use self::allowed::{Allowed, EVENT_PREFIXES};
+pub(crate) use self::allowed::Allowed;
 pub(crate) use self::caller::{Caller, FlushRight};
 pub(crate) use self::recent_writes::RecentWrites;
 pub(crate) use self::tracker::{Tracker, TrackingMode};
