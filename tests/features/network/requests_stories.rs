@@ -133,6 +133,38 @@ fn a_dead_owner_delays_few_operations_and_is_asked_again_when_it_is_back() {
 }
 
 #[test]
+fn a_get_that_has_hedged_a_late_owner_survives_the_refusal_of_a_stopping_one() {
+    // The second reader rotates, so one of these counts makes it B.
+    for earlier_gets in [100, 101] {
+        play(layout(3, "ABC"), async |stage| {
+            let (client, key) = (stage.client(), key_of("ABC"));
+            client.put(key.clone(), "v").w(3).await.unwrap();
+            for _ in 0..earlier_gets {
+                client.get(key.clone()).await.unwrap();
+            }
+            // B refuses new requests for as long as it waits for this put.
+            stage.disk('B').hold_commits(true);
+            let (other, b) = (key_of("BCA"), stage.server('B'));
+            let stop = async {
+                sleep(A_MOMENT / 10).await;
+                b.stop(LONG).await.unwrap();
+            };
+            let get = async {
+                sleep(A_MOMENT / 5).await;
+                stage.link(CLIENT, "A", Link::Slow(A_MOMENT / 5));
+                stage.link(CLIENT, "B", Link::Slow(A_MOMENT / 10));
+                let got = client.get(key).await;
+                stage.disk('B').hold_commits(false);
+                got
+            };
+            let (put, (), got) = tokio::join!(stage.put('B', &other, 3, 3), stop, get);
+            put.unwrap();
+            assert_eq!(got.unwrap().siblings(), [Some("v".into())]);
+        });
+    }
+}
+
+#[test]
 fn puts_beyond_the_window_wait_in_the_client_and_fail_there_without_effect() {
     play(layout(1, "A"), async |stage| {
         let (client, window) = (stage.client(), ClientConfig::default().operations_max);

@@ -321,9 +321,10 @@ impl KeyRead {
         {
             return ReadAction::Ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });
         }
-        // A coordinator would only add to the load of the same owners, except during a membership change, when it may
-        // find others.
-        if is_over || self.has_overloaded && !snapshot.ring.is_changing() {
+        // A coordinator would only add to the load of the same owners, unless it may find a quorum without those that
+        // have failed: during a membership change, or if a hedge has used up the last owner.
+        let may_find_quorum = snapshot.ring.is_changing() || self.twins.is_some();
+        if is_over || self.has_overloaded && !may_find_quorum {
             let owners =
                 self.failed.drain(..).map(|(owner, report)| (snapshot.name(owner), report)).collect();
             return ReadAction::Done(ReadOutcome::Failed(no_read_quorum(self.r, owners, options.start)));
