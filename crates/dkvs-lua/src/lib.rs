@@ -28,6 +28,7 @@ mod rand48;
 mod register;
 mod script;
 mod settings;
+mod short_values;
 #[cfg(test)]
 mod tests;
 mod vm;

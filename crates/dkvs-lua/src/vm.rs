@@ -15,7 +15,7 @@ use crate::meter::{HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, Meter};
 use crate::native::{Call, Failure, NativeState, Outcome, excerpt};
 use crate::register::error_handler;
 use crate::settings::Settings;
-use crate::{Script, convert, environment, errors};
+use crate::{Script, convert, environment, errors, short_values};
 
 const COMPILED_MAX: usize = 1000;
 /// The heap that a VM may hold between executions. It counts against the next script's limit.
@@ -115,8 +115,11 @@ impl Vm {
     }
 
     fn set_strings(&self, name: &str, strings: &[Bytes]) -> mlua::Result<()> {
-        let list = self.lua.create_sequence_from(strings.iter().map(mlua::LuaString::wrap))?;
-        self.globals.raw_set(name, list)
+        let len = strings.iter().map(|string| 1 + string.len()).sum();
+        short_values::build(&self.lua, len, || {
+            let list = self.lua.create_sequence_from(strings.iter().map(mlua::LuaString::wrap))?;
+            self.globals.raw_set(name, list)
+        })?
     }
 
     fn execute(&self, function: &Function, version: Version, host: &mut dyn Host) -> Outcome<Reply> {

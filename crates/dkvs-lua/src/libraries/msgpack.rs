@@ -5,7 +5,7 @@ use mlua::{MultiValue, Table, Value};
 use super::table::indexes;
 use crate::meter::{Buffer, VALUE_UNITS};
 use crate::native::{Call, Failure, Native, Outcome, VALUES_MAX};
-use crate::number;
+use crate::{number, short_values};
 
 /// Deeper tables are packed as nil, which also ends cycles.
 const PACK_DEPTH_MAX: usize = 16;
@@ -60,7 +60,7 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Outcome {
         if values.len() == VALUES_MAX {
             return Err(Failure::message("stack overflow (too many return values at once)"));
         }
-        values.push_back(unpacker.value(0)?);
+        values.push_back(short_values::build(call.lua, unpacker.rest.len(), || unpacker.value(0))??);
     }
     match unpacker.rest.len() {
         _ if wants_all => Ok(values),

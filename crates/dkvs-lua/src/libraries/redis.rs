@@ -7,8 +7,8 @@ use mlua::{Table, Value};
 use crate::convert::{coded_error_table, error_table, single_field, to_bytes, to_value};
 use crate::host::Request;
 use crate::native::{Call, Failure, Native, Outcome, until_nul};
-use crate::number;
 use crate::script::sha1_hex;
+use crate::{number, short_values};
 
 /// The meter's charge for a command, without its arguments and its reply.
 const COMMAND_UNITS: usize = 40;
@@ -72,7 +72,9 @@ fn words(call: &Call<'_>) -> Outcome<Vec<Bytes>> {
 
 fn command(call: &Call<'_>) -> Outcome<Value> {
     let reply = ask(call, Request::Call(words(call)?))?;
-    let value = to_value(call, &reply, call.state.settings.get().version)?;
+    let version = call.state.settings.get().version;
+    let len = short_values::input_len(&reply);
+    let value = short_values::build(call.lua, len, || to_value(call, &reply, version))??;
     if matches!(reply, Reply::Error(_)) { Err(Failure::Value(value)) } else { Ok(value) }
 }
 

@@ -15,6 +15,7 @@ use super::{Host, Sandbox, Script};
 struct Commands {
     count: usize,
     has_page_miss: bool,
+    memory_bytes_max: Option<usize>,
 }
 
 impl Host for Commands {
@@ -47,6 +48,10 @@ impl Host for Commands {
         self.has_page_miss
     }
 
+    fn memory_bytes_max(&self) -> usize {
+        self.memory_bytes_max.unwrap_or(usize::MAX)
+    }
+
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
         (words[0] != "nothing").then_some(words[0] == "ping")
     }
@@ -65,6 +70,20 @@ fn scripts_leave_nothing_behind() {
 #[test]
 fn no_script_escapes_the_limits() {
     check(include_str!("limits.txt"), Version::Two);
+}
+
+#[test]
+fn short_values_stay_within_the_limit_of_memory() {
+    for make in ["redis.call('nulls')", "cjson.decode('[1,2,3]')", r"cmsgpack.unpack('\147\1\2\3')"] {
+        // Only the library allocates here.
+        let source = format!("local all while true do local new = {make} new[1] = all all = new end");
+        let mut host = Commands { memory_bytes_max: Some(2 << 20), ..Commands::default() };
+        let outcome = patient().run(&Script::new(source.into()), &[], &[], Version::Two, &mut host);
+        assert!(
+            outcome.as_ref().is_err_and(|error| error.contains("2 MiB of memory")),
+            "{make}: {outcome:?}"
+        );
+    }
 }
 
 #[test]

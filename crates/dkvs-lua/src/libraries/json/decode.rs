@@ -6,6 +6,7 @@ use super::check_one_argument;
 use crate::meter::VALUE_UNITS;
 use crate::native::{Call, Failure, Outcome, until_nul};
 use crate::settings::{JSON_DEPTH_MAX, JsonSettings};
+use crate::short_values;
 
 struct Decoder<'a> {
     call: &'a Call<'a>,
@@ -34,7 +35,7 @@ pub(super) fn decode(call: &Call<'_>) -> Outcome {
     let settings = call.state.settings.get().json;
     let mut decoder = Decoder { call, settings, text: until_nul(&text), at: 0, token_at: 0 };
     let first = decoder.token()?;
-    let value = decoder.value(first, 1)?;
+    let value = short_values::build(call.lua, text.len(), || decoder.value(first, 1))??;
     match decoder.token()? {
         Token::End => call.returns(value),
         token @ (Token::Mark(_) | Token::Scalar(_) | Token::Invalid(_)) => {
