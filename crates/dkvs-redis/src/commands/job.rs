@@ -82,7 +82,8 @@ impl RegisterJob {
 pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
-        Done::Procedure(returned) => finish_script(front_end, returned).await,
+        // Boxed, to keep the future of every plain command small.
+        Done::Procedure(returned) => Box::pin(finish_script(front_end, returned)).await,
         Done::Revisions(_) | Done::Popped(..) | Done::Streams(_) | Done::Purged { .. } => {
             unreachable!("`WATCH` and blocking commands make their own replies, and a purge has no client")
         }

@@ -14,11 +14,15 @@ use std::sync::Mutex;
 
 use dkvs_core::key_queue::KeyQueue;
 use dkvs_core::keyspace::RegisterName;
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
 use crate::lock;
 use crate::long_step::TICK;
+
+/// The most ticks of the event loop for which a queue gathers transactions between two steps.
+const GATHERING_TICKS_MAX: usize = 8;
 
 /// The registers that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
@@ -50,6 +54,22 @@ impl<'a> Queue<'a> {
 
     pub(crate) fn take_arrivals(&mut self) {
         self.waiting.extend(lock(&self.arrivals.0).take(&self.name, |_| true));
+    }
+
+    /// Lets the connections send their replies and read, for as long as each tick brings further transactions. Those
+    /// then share the next commit, which costs as much as dozens of commands. It never waits for a client.
+    pub(crate) async fn gather(&mut self) {
+        // No client can answer before the tick in which the replies leave.
+        yield_now().await;
+        self.take_arrivals();
+        for _ in 0..GATHERING_TICKS_MAX {
+            let count = self.waiting.len();
+            yield_now().await;
+            self.take_arrivals();
+            if self.waiting.len() == count {
+                return;
+            }
+        }
     }
 
     /// Gives up the register if nothing waits for it, so that the next arrival starts a new task.

@@ -113,6 +113,7 @@ impl Transactions {
         loop {
             queue.take_arrivals();
             self.advance(&mut queue).await;
+            queue.gather().await;
             if queue.try_release() {
                 return;
             }
