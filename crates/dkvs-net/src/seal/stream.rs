@@ -204,6 +204,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for SealedStream<T> {
             let capacity = LENGTH_LEN + TEXT_LEN_MAX - chunk.len();
             if capacity > 0 || text.is_empty() {
                 let taken = capacity.min(text.len());
+                // Without space for the tag, sealing would copy the chunk.
+                chunk.reserve(taken + TAG_LEN);
                 chunk.extend_from_slice(&text[..taken]);
                 return Poll::Ready(Ok(taken));
             }
