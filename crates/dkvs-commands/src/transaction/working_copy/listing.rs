@@ -18,6 +18,9 @@ use crate::tree::Route;
 /// `RANDOMKEY` examines this many entries first, and doubles that while none is a live key.
 const SAMPLE_COUNT: usize = 4;
 
+/// `RANDOMKEY` draws among this many pending keys. That covers a hundred names that differ only in their last digits.
+const DRAWN_COUNT: usize = 128;
+
 impl WorkingCopy<'_> {
     /// The number of keys, without those whose expiry and grace period are over, even before they are purged.
     pub fn count(&mut self) -> Result<u64, CommandError> {
@@ -61,8 +64,7 @@ impl WorkingCopy<'_> {
         let stored = self.search(|directory| {
             Ok(if position < directory.keys_end() { directory.tree.key(position) } else { None })
         })?;
-        let logged = || self.contents.log.as_ref()?.some_order(random);
-        let first = stored.flatten().or_else(logged).unwrap_or(0);
+        let first = stored.flatten().or_else(|| self.random_pending(random)).unwrap_or(0);
         let mut found = None;
         let mut count = SAMPLE_COUNT;
         for mut cursor in [first, 0] {
@@ -78,6 +80,16 @@ impl WorkingCopy<'_> {
             }
         }
         Ok(found)
+    }
+
+    /// The order of a pending key. Orders come in clusters, so it draws among several keys after a random one.
+    fn random_pending(&self, random: u64) -> Option<u64> {
+        let start = random / (u64::MAX / LAP + 1);
+        let pending = |orders| self.contents.pending(orders, DRAWN_COUNT, |_| true).0;
+        let keys = [start..LAP, 0..start].into_iter().flat_map(pending).take(DRAWN_COUNT);
+        let orders = Vec::from_iter(keys.map(|key| key.order));
+        let index = random.checked_rem(orders.len() as u64)?;
+        Some(orders[usize::try_from(index).ok()?])
     }
 
     fn begin_listing(&mut self) -> Result<(), CommandError> {
