@@ -1,5 +1,6 @@
 //! A bundle with a log has the same keys as one without, for any reader of any version, and its log stays short.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use dkvs_commands::transaction::{AttemptPages, FetchedPages, LogCache, WorkingCo
 use dkvs_commands::tree::PageLimits;
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::register::Value;
-use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, PageIds};
+use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageIds, key_of};
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -37,6 +38,28 @@ fn come_to_rest(database: &mut Database) {
     let checkpoint = |bundle: &mut WorkingCopy<'_>| bundle.checkpoint();
     while database.batch(checkpoint) {}
     assert_eq!(log_len(database), 0);
+}
+
+/// The leaves of the directory of a bundle at rest.
+fn leaves(database: &Database) -> Vec<&Page> {
+    let mut level = vec![&database.owner.pages[&descriptor(database).unwrap().root.id]];
+    while !level[0].id().is_leaf() {
+        level = level.into_iter().flat_map(Page::subtrees).map(|it| &database.owner.pages[&it.id]).collect();
+    }
+    level
+}
+
+fn is_wide(leaf: &Page) -> bool {
+    leaf.count() > 1 && leaf.bytes().len() > 1 << 10
+}
+
+/// Writes the keys in an order that is not the directory's, and waits for the checkpoint.
+fn write_all(database: &mut Database, count: usize, line: &str) {
+    for first in (0..count).step_by(100) {
+        database
+            .batch(|bundle| (first..first + 100).for_each(|it| _ = run(bundle, &format!("{it}:1"), line)));
+    }
+    come_to_rest(database);
 }
 
 /// All that a reader with these folds finds in a version.
@@ -119,6 +142,38 @@ fn the_log_keeps_about_the_length_of_a_lap_even_if_all_keys_are_neighbors() {
 }
 
 #[test]
+fn dense_slices_widen_the_leaves_of_keys_and_a_direct_write_splits_its_own() {
+    let mut database = with_lap(8 << 20);
+    write_all(&mut database, 3_000, "SET old EX 100");
+    write_all(&mut database, 3_000, "SET new EX 100");
+    let is_timeline = |leaf: &&Page| key_of(leaf.entries().last().unwrap()) >= 1 << 63;
+    let (timeline, keys): (Vec<_>, Vec<_>) = leaves(&database).into_iter().partition(is_timeline);
+    assert!(!timeline.into_iter().any(is_wide));
+    assert!(keys.len() < 40, "{} leaves", keys.len());
+
+    let wide_count = |database: &Database| leaves(database).into_iter().filter(|leaf| is_wide(leaf)).count();
+    let before = wide_count(&database);
+    database.owner.limits.lap_len = 0;
+    database.ask("7:1", "SET own KEEPTTL");
+    assert_eq!(wide_count(&database), before - 1);
+
+    let values =
+        database.batch(|bundle| Vec::from_iter((0..3_001).map(|it| run(bundle, &format!("{it}:1"), "GET"))));
+    let count = |reply: Reply| values.iter().filter(|value| **value == reply).count();
+    assert_eq!([Reply::Bulk("new".into()), Reply::Bulk("own".into()), Reply::Nil].map(count), [2_999, 1, 1]);
+}
+
+#[test]
+fn a_bundle_with_many_more_keys_than_a_lap_gets_no_wide_leaves() {
+    let line = format!("SET {}", "x".repeat(200));
+    let mut database = with_lap(0);
+    write_all(&mut database, 3_000, &line);
+    database.owner.limits.lap_len = 40 << 10;
+    write_all(&mut database, 3_000, &line);
+    assert!(!leaves(&database).into_iter().any(is_wide));
+}
+
+#[test]
 fn a_bundle_with_a_log_has_the_size_that_it_will_have_at_rest() {
     let mut database = with_lap(8 << 10);
     let long = format!("RPUSH {}", "x".repeat(5_000));
@@ -168,6 +223,31 @@ fn a_purge_finds_the_expiries_in_the_log_behind_outdated_ones() {
     database.ask("brief", "SET value PX 5");
     database.now += 6;
     assert_eq!(database.batch(|bundle| (bundle.expired_count(), bundle.count())), (1, Ok(1_000)));
+}
+
+#[test]
+fn a_random_key_does_not_favor_one_that_the_log_has_many_times() {
+    let mut database = with_lap(8 << 20);
+    database.fill(1_000, "SET value");
+    for _ in 0..5 {
+        database.ask("hot", "INCR");
+    }
+    let draw = |bundle: &mut WorkingCopy<'_>, number: u64| {
+        bundle.random_key(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).unwrap().unwrap()
+    };
+    let drawn = database.batch(|bundle| Vec::from_iter((0..1_000).map(|number| draw(bundle, number))));
+    assert!(drawn.iter().filter(|name| *name == "hot").count() < 20);
+    assert!(BTreeSet::from_iter(drawn).len() > 400);
+}
+
+#[test]
+fn a_purge_checkpoints_so_few_keys_that_clients_hardly_wait() {
+    let mut database = with_lap(8 << 20);
+    database.batch(|bundle| (0..5_000).for_each(|it| _ = run(bundle, &format!("{it}:1"), "SET value")));
+    database.now += LAP_MS;
+    assert!(database.batch(|bundle| bundle.checkpoint()));
+    let directory = database.owner.pages[&descriptor(&database).unwrap().root.id].subtrees().next().unwrap();
+    assert!((1..=512).contains(&directory.count), "{} keys", directory.count);
 }
 
 #[test]

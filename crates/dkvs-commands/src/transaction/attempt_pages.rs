@@ -4,13 +4,13 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use dkvs_proto::page::{Child, Page, PageId, PageIds, total_len};
+use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Page, PageId, PageIds, total_len};
 
 use super::attempt_source::{AttemptSource, Delivery};
 use crate::collections::bundle::log::Log;
 use crate::collections::bundle::log::cache::LogCache;
 use crate::error::CommandError;
-use crate::tree::{LongAttempt, PageCache, PageLimits, PageMap, PageSource, Pager, SizeLimits};
+use crate::tree::{FILL_MAX, LongAttempt, PageCache, PageLimits, PageMap, PageSource, Pager, SizeLimits};
 
 /// Even commands that do not depend on each other may need this many attempts with a page miss. Read-ahead begins after
 /// them.
@@ -166,7 +166,9 @@ impl AttemptPages {
 impl PageSource for AttemptPages {
     fn page(&self, id: PageId) -> Option<Page> {
         let page = self.find(id)?;
-        if self.try_spend(page.bytes().len()) { Some(page) } else { None }
+        // A lookup bisects a wide leaf, so it costs no more than in any other.
+        let len_max = if id.level() == DIRECTORY_LEVEL { FILL_MAX } else { usize::MAX };
+        if self.try_spend(page.bytes().len().min(len_max)) { Some(page) } else { None }
     }
 
     fn try_spend(&self, len: usize) -> bool {

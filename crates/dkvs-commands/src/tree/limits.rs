@@ -38,7 +38,7 @@ pub struct PageLimits {
     pub collection_len_max: usize,
     /// Whether each change makes a sweep due, however little garbage it leaves.
     pub sweeps_always: bool,
-    /// The bytes that a bundle logs while its checkpoint passes all keys once. With 0, it logs no values.
+    /// The most bytes that a bundle logs while its checkpoint passes all keys once. With 0, it logs no values.
     pub lap_len: usize,
 }
 
@@ -49,7 +49,7 @@ impl Default for PageLimits {
             entries_max: 256,
             collection_len_max: COLLECTION_LEN_MAX,
             sweeps_always: false,
-            lap_len: 8 << 20,
+            lap_len: 32 << 20,
         }
     }
 }

@@ -12,8 +12,8 @@ use dkvs_proto::page::{Child, Page, PageId, key_of};
 use super::pager::Pager;
 use crate::error::CommandError;
 
-/// Limit on the bytes of entries in a page, unless it has only one entry. It keeps a page below 1 KiB, so that the
-/// store does not move it to a blob file.
+/// Limit on the bytes of entries in a page, unless it has only one entry or is a wide leaf. It keeps a page below
+/// 1 KiB, so that the store does not move it to a blob file.
 pub(crate) const FILL_MAX: usize = 1_000;
 
 /// A tree that has read this many bytes keeps only the pages that lookups need.
@@ -222,8 +222,7 @@ impl<'a> Tree<'a> {
             }
             node = self.child(node, &branch)?;
         }
-        let entries = node.page.entries().zip(start..);
-        let index = entries.take_while(|(entry, position)| is_before(*position, key_of(entry))).count();
+        let index = node.page.partition_point(|index, key| is_before(start + index, key));
         Some(Bound {
             position: (start + index).clamp(positions.start, positions.end),
             entry: node.page.entry(index),

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use dkvs_proto::page::{Child, ENTRY_OVERHEAD, Page, PageId, is_leaf_level};
+use dkvs_proto::page::{Child, ENTRY_OVERHEAD, Page, PageId, is_leaf_level, key_of};
 
 use super::limits::SHRINKING_LEN_MAX;
 use super::pager::Pager;
@@ -16,6 +16,9 @@ use crate::error::CommandError;
 
 /// A new tree's entries are packed in groups of this many, so that they need not all be in memory.
 const BUILD_BATCH_LEN: usize = 4_096;
+
+/// Limit on the bytes of entries in a *wide* leaf.
+const WIDE_FILL_MAX: usize = 8_000;
 
 type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
@@ -34,18 +37,31 @@ struct Rewrite<'a> {
     added: &'a [(usize, Vec<u8>)],
     /// The splice is too large once the pager's new pages have more bytes.
     made_len_max: usize,
+    wide_keys: Range<u64>,
 }
 
 impl Splice {
     /// Applies the splice, and returns the new root, which is the old one if no entry differs. `None` if no entry is
     /// left. Fails once it has made `len_max` bytes of pages.
-    pub(crate) fn apply(mut self, tree: &Tree<'_>, len_max: usize) -> Result<Option<Child>, CommandError> {
+    pub(crate) fn apply(self, tree: &Tree<'_>, len_max: usize) -> Result<Option<Child>, CommandError> {
+        self.apply_widening(tree, len_max, 0..0)
+    }
+
+    /// Like [`apply`](Self::apply), but adjacent changed leaves with these keys join into wide ones. That pays if the
+    /// changes are dense, because each page has a fixed cost. Any other splice splits the wide leaves that it changes.
+    pub(crate) fn apply_widening(
+        mut self,
+        tree: &Tree<'_>,
+        len_max: usize,
+        wide_keys: Range<u64>,
+    ) -> Result<Option<Child>, CommandError> {
         tree.pager.check()?;
         self.removed.retain(|removed| !removed.is_empty());
         self.removed.sort_unstable_by_key(|removed| removed.start);
         self.added.sort_by_key(|(position, _)| *position);
         let made_len_max = tree.pager.made_len.get().saturating_add(len_max);
-        let mut rewrite = Rewrite { tree, removed: &self.removed, added: &self.added, made_len_max };
+        let mut rewrite =
+            Rewrite { tree, removed: &self.removed, added: &self.added, made_len_max, wide_keys };
         let entries = tree.top().and_then(|top| rewrite.node(top, 0));
         tree.pager.check()?;
         let Some(entries) = entries else { return Ok(Some(tree.root)) };
@@ -158,7 +174,7 @@ impl<'a> Rewrite<'a> {
             if gains && removal.is_none() && branch.is_long_entry() {
                 // No other entry fits a long entry's page, so that page is reused instead of copied.
                 self.add_until(positions.start, &mut loose);
-                pack(level_below, &mut loose, &mut entries, tree.pager);
+                self.pack(level_below, &mut loose, &mut entries);
                 entries.push(entry.into());
                 if is_last {
                     self.add_until(usize::MAX, &mut loose);
@@ -184,13 +200,19 @@ impl<'a> Rewrite<'a> {
                     loose.extend(neighbor.page.entries().map(Cow::Borrowed));
                     continue;
                 }
-                pack(level_below, &mut loose, &mut entries, tree.pager);
+                self.pack(level_below, &mut loose, &mut entries);
             }
             // This child is unchanged, so the old and the new tree share it.
             entries.push(entry.into());
         }
-        pack(level_below, &mut loose, &mut entries, tree.pager);
+        self.pack(level_below, &mut loose, &mut entries);
         entries
+    }
+
+    fn pack(&self, level: u8, entries: &mut Entries<'_>, parent: &mut Entries<'_>) {
+        let is_wide =
+            is_leaf_level(level) && entries.last().is_some_and(|last| self.wide_keys.contains(&key_of(last)));
+        pack_within(if is_wide { WIDE_FILL_MAX } else { FILL_MAX }, level, entries, parent, self.tree.pager);
     }
 
     /// The new entries of a child, as [`node`](Self::node) returns them.
@@ -273,15 +295,25 @@ fn root(mut level: u8, mut entries: Entries<'_>, pager: &Pager<'_>) -> Option<Ch
 
 /// Moves entries into pages of about equal length, and adds those to `parent`.
 pub(super) fn pack(level: u8, entries: &mut Entries<'_>, parent: &mut Entries<'_>, pager: &Pager<'_>) {
+    pack_within(FILL_MAX, level, entries, parent, pager);
+}
+
+fn pack_within(
+    fill_max: usize,
+    level: u8,
+    entries: &mut Entries<'_>,
+    parent: &mut Entries<'_>,
+    pager: &Pager<'_>,
+) {
     let mut rest = &entries[..];
     let mut rest_len = fill(rest);
     while !rest.is_empty() && !pager.is_stopped() {
-        let target = rest_len / rest_len.div_ceil(FILL_MAX);
+        let target = rest_len / rest_len.div_ceil(fill_max);
         let mut count = 0;
         let mut len = 0;
         for entry in rest.iter().take(rest.len().div_ceil(rest.len().div_ceil(pager.limits.entries_max))) {
             let longer = len + entry.len() + ENTRY_OVERHEAD;
-            if count > 0 && (len >= target || longer > FILL_MAX) {
+            if count > 0 && (len >= target || longer > fill_max) {
                 break;
             }
             count += 1;

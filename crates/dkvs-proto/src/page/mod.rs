@@ -230,6 +230,18 @@ impl Page {
         Some(&self.0[start..end(index)?])
     }
 
+    /// Bisects the entries. Returns the first index for which `is_before`, given that index and its key, is false.
+    #[inline]
+    pub fn partition_point(&self, is_before: impl Fn(usize, u64) -> bool) -> usize {
+        let mut open = 0..self.count();
+        while !open.is_empty() {
+            let middle = open.start.midpoint(open.end);
+            let is_later = is_before(middle, self.entry(middle).map_or(0, key_of));
+            open = if is_later { middle + 1..open.end } else { open.start..middle };
+        }
+        open.start
+    }
+
     /// The pages that this page points to, in order, including the roots of linked trees. A collection's leaf has none.
     #[inline]
     pub fn children(&self) -> impl Iterator<Item = Child> {

@@ -23,6 +23,14 @@ pub(crate) struct Directory<'a> {
     pub(crate) tree: Tree<'a>,
 }
 
+/// How close the keys of one [`write`] lie in the directory.
+#[derive(Clone, Copy)]
+pub(crate) enum Density {
+    /// Wide leaves would each get several of them.
+    Dense,
+    Scattered,
+}
+
 /// The first keys on a timeline that are *due*: their expiry has passed.
 #[derive(Default)]
 pub(crate) struct DueKeys {
@@ -114,10 +122,11 @@ pub(crate) fn look_up_quickly(
     let key = order(name);
     let mut page = read(None, root.id)?;
     while !page.id().is_leaf() {
-        let index = partition_point(1..page.count(), |index| page.entry(index).map(key_of) <= Some(key)) - 1;
+        let index = page.partition_point(|_, first| first <= key).saturating_sub(1);
         page = read(Some(&page), Child::decode(page.entry(index)?)?.id)?;
     }
-    match page.entries().find(|entry| key_of(entry) == key && KeyRecord::name_in(entry) == name) {
+    let later = (page.partition_point(|_, other| other < key)..).map_while(|index| page.entry(index));
+    match later.take_while(|entry| key_of(entry) == key).find(|entry| KeyRecord::name_in(entry) == name) {
         Some(entry) => Some(Some(KeyRecord::decode(entry)?.1)),
         // Names with this hash may begin in an earlier leaf.
         None if key_of(page.entry(0)?) == key => None,
@@ -129,6 +138,7 @@ pub(crate) fn look_up_quickly(
 pub(crate) fn write(
     root: Option<Child>,
     keys: &[(&Bytes, Option<&KeyRecord>)],
+    density: Density,
     pager: &Pager<'_>,
 ) -> Result<Option<Child>, CommandError> {
     let directory = root.map(|root| Directory::new(root, pager));
@@ -148,8 +158,15 @@ pub(crate) fn write(
     splice.added.sort_by(|(_, a), (_, b)| {
         key_of(a).cmp(&key_of(b)).then_with(|| KeyRecord::name_in(a).cmp(KeyRecord::name_in(b)))
     });
+    let wide_keys = match density {
+        // The expiries of neighbors are scattered over the timelines.
+        Density::Dense => 0..Timeline::Values.key(0),
+        Density::Scattered => 0..0,
+    };
     match &directory {
-        Some(directory) => splice.apply(&directory.tree, pager.size_limits.change_len_max),
+        Some(directory) => {
+            splice.apply_widening(&directory.tree, pager.size_limits.change_len_max, wide_keys)
+        }
         None => Ok(build_from(DIRECTORY_LEVEL, splice.added.into_iter().map(|(_, entry)| entry), pager)),
     }
 }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use dkvs_proto::page::{Child, Descriptor};
 
 use super::{Contents, Source, TouchedKey, WorkingCopy};
-use crate::collections::bundle::directory;
+use crate::collections::bundle::directory::{self, Density};
 use crate::collections::bundle::entry::order;
 use crate::collections::bundle::log::head::{append, make_head};
 use crate::collections::bundle::log::record::{Header, LAP, change_len_max, encode_change, encode_mark};
@@ -37,11 +37,22 @@ const IDLE_DEBT_MIN: u64 = LAP / 8;
 /// A commit that finds more debt logs no values.
 const DEBT_MAX: u64 = LAP / 4;
 
-/// A slice is written in *steps*, each with as many keys as a page may have entries. A purge makes this many.
-const PURGE_STEPS: usize = 16;
+/// A slice is written in *steps*, each with as many keys as a page may have entries. A purge makes this many, and
+/// no more, because clients wait for its commit.
+const PURGE_STEPS: usize = 2;
 
 /// A cache's lap is at most its size divided by this, because owners weigh only its directory against other caches.
 const LAPS_PER_CACHE: usize = 16;
+
+/// A lap has a bundle's bytes divided by this, within [`SHORT_LAP_LEN`] and the front end's limit. The more keys a lap
+/// has, the more of them share a leaf.
+const LAPS_PER_BUNDLE: usize = 4;
+
+/// The lap of a small bundle, which takes [`LAP_MS`] at most. A longer one may take longer in proportion.
+const SHORT_LAP_LEN: usize = 8 << 20;
+
+/// Slices are dense if a full lap writes a key for each this many bytes of the bundle.
+const DENSE_SPACING_MAX: usize = 2_500;
 
 /// How an attempt logs and checkpoints.
 pub(super) struct Pace {
@@ -53,8 +64,15 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(limits: PageLimits) -> Self {
-        Self { lap_len: limits.lap_len, step_count: limits.entries_max, is_asked: false }
+    pub(super) fn new(limits: PageLimits, bundle_len: usize) -> Self {
+        let lap_len = limits.lap_len.min(SHORT_LAP_LEN.max(bundle_len / LAPS_PER_BUNDLE));
+        Self { lap_len, step_count: limits.entries_max, is_asked: false }
+    }
+
+    /// The debt of the time between two commits.
+    fn debt_after(&self, ms: u64) -> u64 {
+        let lap_ms = LAP_MS * self.lap_len.max(SHORT_LAP_LEN) as u64 / SHORT_LAP_LEN as u64;
+        LAP.div_ceil(lap_ms) * ms.min(lap_ms)
     }
 
     /// The debt of a record with `len` bytes. A short one counts as more, which bounds the number of records.
@@ -154,7 +172,7 @@ impl WorkingCopy<'_> {
             None => (0, root.map_or(now, |root| root.id.made_at())),
         };
         // A clock that is behind the last writer's must not keep the log for ever.
-        LAP.min(debt + LAP.div_ceil(LAP_MS) * now.abs_diff(since).min(LAP_MS))
+        LAP.min(debt + self.pace.debt_after(now.abs_diff(since)))
     }
 
     /// Pays as much of the debt as a commit should take, and moves the cursor so far.
@@ -193,11 +211,18 @@ impl WorkingCopy<'_> {
             return Ok(());
         }
         let records: Vec<(&Bytes, _)> = keys.iter().map(|key| (&key.name, key.record.as_ref())).collect();
-        match self.tree.attempt(None, |pager| directory::write(root, &records, pager))? {
+        let density = self.density();
+        match self.tree.attempt(None, |pager| directory::write(root, &records, density, pager))? {
             Some(root) => self.contents.root = root,
             None => keys.iter().for_each(|key| self.prefetch.offer_key(&key.name)),
         }
         Ok(())
+    }
+
+    fn density(&self) -> Density {
+        let key_count = usize::try_from(self.totals.key_count.max(1)).unwrap_or(usize::MAX);
+        let keys_per_lap = self.pace.lap_len / (self.totals.len / key_count).max(1);
+        if self.totals.len / DENSE_SPACING_MAX < keys_per_lap { Density::Dense } else { Density::Scattered }
     }
 
     fn write_head(&mut self, header: Header, changes: &[Vec<u8>]) -> Result<Option<Child>, CommandError> {

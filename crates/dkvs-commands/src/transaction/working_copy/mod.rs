@@ -206,7 +206,7 @@ impl<'a> WorkingCopy<'a> {
             tree: TreeTransaction::on(pages, is_bundle),
             contents: Contents { root, ..Contents::default() },
             log_fault: None,
-            pace: Pace::new(limits),
+            pace: Pace::new(limits, totals.len),
             totals,
             transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },

@@ -41,7 +41,7 @@ use self::head::{directory_in, parts_in};
 use self::record::{Change, Header, LAP, State};
 use super::entry::{KeyRecord, Timeline, order};
 
-/// A lap takes this long at most, however little is logged.
+/// The lap of a small bundle takes this long at most, however little is logged.
 pub(crate) const LAP_MS: u64 = 5_000;
 
 /// The log of one version of a bundle.
@@ -141,15 +141,6 @@ impl Log {
             let key = (change.expiry()?, record.page.bytes().slice_ref(change.name));
             self.is_newest(fold, record, &change).then_some(key)
         })
-    }
-
-    /// The order of a logged key, which `random` picks.
-    pub(crate) fn some_order(&self, random: u64) -> Option<u64> {
-        let count = self.last.header.number - self.first.header.number + 1;
-        let fold = lock(&self.fold);
-        let record = fold.record(self.first.header.number + random % count)?;
-        let index = (random / count).checked_rem(record.page.count() as u64 - 1)?;
-        Some(record.change(usize::try_from(index).ok()?)?.order)
     }
 
     /// The head's children that stay in the log once a record with this header follows.
