@@ -23,6 +23,23 @@ def real_redis(directory: Path, port: int | None = None) -> Iterator[Server]:
 
 
 @contextlib.contextmanager
+def valkey_cluster(count: int, directory: Path) -> Iterator[list[Server]]:
+    """A primary, and then its replicas. The primary does not wait for them."""
+    servers = [Server(directory) for _ in range(count)]
+    with contextlib.ExitStack() as stack:
+        for server in servers:
+            server.data.mkdir()
+            options = f"--port {server.redis} --bind 127.0.0.1 --dir {server.data} --appendonly yes"
+            options += " --appendfsync always --repl-diskless-sync-delay 0"
+            ready = b"role:master"
+            if server is not servers[0]:
+                options += f" --replicaof 127.0.0.1 {servers[0].redis}"
+                ready = b"master_link_status:up"
+            stack.enter_context(running(server, ["valkey-server", *options.split(), "--save", ""], ready))
+        yield servers
+
+
+@contextlib.contextmanager
 def kvrocks_cluster(count: int, directory: Path) -> Iterator[list[Server]]:
     """A primary, and then its replicas. The primary does not wait for them."""
     servers = [Server(directory) for _ in range(count)]

@@ -9,7 +9,7 @@ use crate::etcd::Etcd;
 use crate::garage::Garage;
 use crate::installed::Installed;
 use crate::load::{
-    ATOMIC_DB, BUNDLE_DB, Client, Data, Durability, Load, Mix, Op, QUORUM_DB, SharedKeys, Value,
+    ATOMIC_DB, BUNDLE_DB, Client, DATABASES, Data, Durability, Load, Mix, Op, QUORUM_DB, SharedKeys, Value,
 };
 use crate::name::Name;
 use crate::ranges;
@@ -43,7 +43,9 @@ pub(crate) enum Comparison {
     Reads,
     /// SETs of those keys, and HSETs in those hashes; the peers do not wait for their replicas
     Writes,
-    /// The same beside Valkey, which waits for the disk of a replica
+    /// SETs among 1,000,000 keys of database 0
+    ScatteredWrites,
+    /// SETs of 10,000 keys of each kind beside Valkey, which waits for the disk of a replica
     Waitaof,
     /// Zipfian GETs of those keys, with a tenth of SETs
     Mixed,
@@ -137,6 +139,13 @@ impl Comparison {
                     Trial { data: Data::FIELDS, ..Trial::shared(Mix::HashSets) },
                 ];
             }
+            Self::ScatteredWrites => {
+                let mut trial = Trial { data: Data::MILLION, ..Trial::shared(Mix::Sets) };
+                trial
+                    .loads
+                    .retain(|load| matches!(load.client, Client::Shared(keys) if keys.db == BUNDLE_DB));
+                return vec![trial];
+            }
             Self::Waitaof => {
                 return vec![Trial { systems: &[Dkvs, Valkey], ..Trial::shared(Mix::SetsOnTwoDisks) }];
             }
@@ -219,7 +228,7 @@ impl Trial {
     fn shared(mix: Mix) -> Self {
         let op =
             if matches!(mix, Mix::Sets | Mix::HashSets | Mix::SetsOnTwoDisks) { Op::Put } else { Op::Get };
-        let dbs: &[u8] = if mix.has_hashes() { &[ATOMIC_DB] } else { &[QUORUM_DB, ATOMIC_DB, BUNDLE_DB] };
+        let dbs: &[u8] = if mix.has_hashes() { &[ATOMIC_DB] } else { &DATABASES };
         let both = |&db| {
             [1, 16].map(|pipeline| Load { op, client: Client::Shared(SharedKeys { mix, db, pipeline }) })
         };

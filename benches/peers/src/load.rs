@@ -28,7 +28,10 @@ pub(crate) const NAMESPACE: u8 = 1;
 pub(crate) const ATOMIC_DB: u8 = QUORUM_DB + NAMESPACE;
 
 /// The Redis database of all loads on a bundle.
-pub(crate) const BUNDLE_DB: u8 = 16;
+pub(crate) const BUNDLE_DB: u8 = 0;
+
+/// The databases of the three kinds of keys, in the order of their rows.
+pub(crate) const DATABASES: [u8; 3] = [QUORUM_DB, ATOMIC_DB, BUNDLE_DB];
 
 /// The keys that a system holds. Clients choose among them uniformly, unless a load says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,7 +231,7 @@ impl fmt::Display for Load {
                 let keys = match db {
                     _ if mix.has_hashes() => &format!("{HASHES} hashes"),
                     ATOMIC_DB => "registers",
-                    BUNDLE_DB => "a bundle",
+                    BUNDLE_DB => "database 0",
                     _ => "quorum keys",
                 };
                 write!(f, "{}, {keys}, pipeline {pipeline}", self.verb())

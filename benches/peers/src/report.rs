@@ -66,10 +66,7 @@ impl Report {
             let (unit, figure) = row.figure();
             let mut cells =
                 vec![if unit == "ops/s" { row.title() } else { format!("{}: {unit}", row.title()) }];
-            cells.extend(self.names().map(|name| match row.settings(name) {
-                Some(settings) => format!("{} ({settings})", cell(row.phases(name), figure)),
-                None => cell(row.phases(name), figure),
-            }));
+            cells.extend(self.names().map(|name| row.cell(name, figure)));
             cells.push(
                 median(row.phases(Name::Dkvs).iter().map(CPU_US_OF_ALL)).map(number).unwrap_or_default(),
             );
@@ -152,6 +149,14 @@ impl Row {
     /// `None` if the system has not run, or has no choice.
     fn settings(&self, of: Name) -> Option<&'static str> {
         self.result(of).map(|result| result.settings).filter(|settings| !settings.is_empty())
+    }
+
+    /// A system's figure, with its p99 and its settings. Empty if it has not run.
+    fn cell(&self, of: Name, figure: Figure) -> String {
+        let phases = self.phases(of);
+        let Some(p99_us) = median(phases.iter().map(P99_US)) else { return String::new() };
+        let settings = self.settings(of).map(|settings| format!("; {settings}")).unwrap_or_default();
+        format!("{} (p99 {:.1} ms{settings})", cell(phases, figure), p99_us / 1e3)
     }
 
     fn result(&self, of: Name) -> Option<&SystemResult> {
@@ -313,7 +318,8 @@ mod tests {
     #[test]
     fn a_report_has_settings_and_cpu_times_and_null_for_a_missing_system() {
         let phases = |ops_per_s| {
-            vec![Measured { sample: Sample { ops_per_s, ..Sample::default() }, cpu_us: vec![3.0, 2.0, 1.0] }]
+            let sample = Sample { ops_per_s, p99_us: 2_500.0, ..Sample::default() };
+            vec![Measured { sample, cpu_us: vec![3.0, 2.0, 1.0] }]
         };
         let load = Load { op: Op::Get, client: Client::Native { in_flight: 64 } };
         let systems = vec![
@@ -322,7 +328,9 @@ mod tests {
         ];
         let rows = vec![Row { load, data: Data::SHORT, durability: Durability::Fsync, systems }];
         let report = Report { rows, versions: vec![(Name::Redis, "7.0.15".into())] };
-        assert!(report.table().contains("Redis 7.0.15") && report.table().contains("100 (1 thread)"));
+        assert!(
+            report.table().contains("Redis 7.0.15") && report.table().contains("100 (p99 2.5 ms; 1 thread)")
+        );
         let json: Value = serde_json::from_str(&report.json()).unwrap();
         let (get, cpu) = (&json["metrics"][0], &json["metrics"][1]);
         let fields = ["metric", "dkvs", "redis", "ratio", "etcd", "etcd_ratio"].map(|field| &get[field]);

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::callers::{self, Pipeline};
 use crate::large::{value, zipfian};
-use crate::load::{ATOMIC_DB, BUNDLE_DB, Data, HASHES, Mix, QUORUM_DB, REDIS_CLIENTS, Sample, SharedKeys};
+use crate::load::{DATABASES, Data, HASHES, Mix, REDIS_CLIENTS, Sample, SharedKeys};
 use crate::resp::{Connection, command};
 use crate::signals;
 
@@ -23,7 +23,7 @@ struct Template {
     blanks: Vec<usize>,
 }
 
-/// Writes the hashes, or the strings of each kind of database.
+/// Writes the hashes, or the strings of the first `load`'s database and of those whose rows follow.
 pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result<()> {
     let value = value(data);
     let names: Vec<String> = (0..data.keys).map(Data::key).collect();
@@ -38,7 +38,7 @@ pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result
             }
         }
     } else {
-        for db in [QUORUM_DB, ATOMIC_DB, BUNDLE_DB] {
+        for db in DATABASES.into_iter().skip_while(|db| *db != load.db) {
             let mut connection = Connection::open_in(db, server)?;
             for batch in batches.clone() {
                 signals::check()?;
