@@ -193,11 +193,22 @@ pub enum Done {
     Streams(Vec<Reply>),
     /// The result of a purge.
     Purged {
-        /// Whether another purge would delete more.
-        has_more: bool,
+        /// What another purge would do.
+        backlog: PurgeBacklog,
         /// The keys that were deleted before their expiry.
         evicted_count: u64,
     },
+}
+
+/// The most urgent work that a purge has left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PurgeBacklog {
+    /// Keys are due for deletion.
+    Keys,
+    /// The checkpoint of an idle log may be behind.
+    Checkpoint,
+    /// Another purge would do nothing.
+    Nothing,
 }
 
 impl QueuedTransaction {
@@ -402,8 +413,14 @@ impl Job {
                 let has_more_expired = copy.purge_chunks(*chunks)?;
                 let evicted = copy.evict(goals, *chunks)?;
                 let has_more_logged = copy.checkpoint();
-                let has_more = has_more_expired || evicted.has_more || has_more_logged;
-                Ok((Done::Purged { has_more, evicted_count: evicted.count }, 0))
+                let backlog = if has_more_expired || evicted.has_more {
+                    PurgeBacklog::Keys
+                } else if has_more_logged {
+                    PurgeBacklog::Checkpoint
+                } else {
+                    PurgeBacklog::Nothing
+                };
+                Ok((Done::Purged { backlog, evicted_count: evicted.count }, 0))
             }
         }
     }

@@ -21,6 +21,7 @@ use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::jobs::PurgeBacklog;
 use crate::{Transactions, lock};
 
 /// The pause between two rounds. It matches the pause between an owner's eviction passes.
@@ -161,7 +162,7 @@ impl Transactions {
             self.bundle_sizes.state(db).goals = goals;
             let began = Instant::now();
             while has_more && began.elapsed() < ROUND_MAX {
-                has_more = self.purge_behind(&name).await;
+                has_more = self.purge_behind(&name).await != PurgeBacklog::Nothing;
             }
         }
     }

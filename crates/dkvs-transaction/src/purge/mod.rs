@@ -31,16 +31,21 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::Transactions;
 use crate::failure::Failure;
-use crate::jobs::{Done, Job, PURGE_CHUNKS_MAX, QueuedTransaction, Results, StepSize, Transaction};
+use crate::jobs::{
+    Done, Job, PURGE_CHUNKS_MAX, PurgeBacklog, QueuedTransaction, Results, StepSize, Transaction,
+};
 use crate::queue::Queue;
 use crate::reply_budget::Charged;
 
 /// The pause between two rounds of the background purge.
 const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
+
+/// A checkpoint in the background rests this many times as long as it works, because reads wait for its commits.
+const REST_FACTOR: u32 = 3;
 
 type Purged = Result<Charged<Results>, Failure>;
 
@@ -70,7 +75,7 @@ impl Transactions {
                 self.advance_boxed(queue).await;
                 purged = answer.try_recv();
             }
-            if !purged.is_ok_and(|purged| self.finish_purge(purged)) {
+            if !purged.is_ok_and(|purged| self.finish_purge(purged) != PurgeBacklog::Nothing) {
                 return false;
             }
         }
@@ -98,24 +103,33 @@ impl Transactions {
     }
 
     async fn purge_all(self: Arc<Self>, db: u8) {
-        while self.purge_behind(&RegisterName::of_bundle(db)).await {}
+        loop {
+            let began = Instant::now();
+            match self.purge_behind(&RegisterName::of_bundle(db)).await {
+                PurgeBacklog::Keys => {}
+                PurgeBacklog::Checkpoint => {
+                    sleep((began.elapsed() * REST_FACTOR).min(BACKGROUND_PAUSE)).await
+                }
+                PurgeBacklog::Nothing => return,
+            }
+        }
     }
 
-    /// Runs one purge behind the transactions that wait. Returns whether more can be purged.
-    pub(crate) async fn purge_behind(self: &Arc<Self>, bundle: &RegisterName) -> bool {
+    /// Runs one purge behind the transactions that wait.
+    pub(crate) async fn purge_behind(self: &Arc<Self>, bundle: &RegisterName) -> PurgeBacklog {
         let (purge, answer) = new_purge(PURGE_CHUNKS_MAX, self.eviction_goals(bundle));
         self.push(bundle.clone(), purge);
-        answer.await.is_ok_and(|purged| self.finish_purge(purged))
+        answer.await.map_or(PurgeBacklog::Nothing, |purged| self.finish_purge(purged))
     }
 
-    /// Records a purge's evictions. Returns whether more can be purged.
-    fn finish_purge(&self, purged: Purged) -> bool {
+    /// Records a purge's evictions. A failure ends the purging.
+    fn finish_purge(&self, purged: Purged) -> PurgeBacklog {
         let purged =
             purged.inspect_err(|failure| tracing::debug!(error = failure.text(), "cannot purge a bundle"));
-        let Ok((Some(results), _)) = purged else { return false };
-        let [Done::Purged { has_more, evicted_count }] = results[..] else { return false };
+        let Ok((Some(results), _)) = purged else { return PurgeBacklog::Nothing };
+        let [Done::Purged { backlog, evicted_count }] = results[..] else { return PurgeBacklog::Nothing };
         self.hooks.count_evicted(evicted_count);
-        has_more
+        backlog
     }
 
     /// Whether this front end looks after the bundle. Only one does, so that the cost is the same for any number of
