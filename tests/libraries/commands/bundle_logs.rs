@@ -33,6 +33,11 @@ fn log_len(database: &Database) -> usize {
     parts.map(|part| part.len).sum()
 }
 
+/// The entries in the directory of a bundle with a log.
+fn stored_count(database: &Database) -> usize {
+    database.owner.pages[&descriptor(database).unwrap().root.id].subtrees().next().unwrap().count
+}
+
 fn come_to_rest(database: &mut Database) {
     database.now += LAP_MS;
     let checkpoint = |bundle: &mut WorkingCopy<'_>| bundle.checkpoint();
@@ -142,9 +147,10 @@ fn the_log_keeps_about_the_length_of_a_lap_even_if_all_keys_are_neighbors() {
 }
 
 #[test]
-fn dense_slices_widen_the_leaves_of_keys_and_a_direct_write_splits_its_own() {
+fn dense_overwrites_widen_the_leaves_of_keys_and_a_single_write_splits_its_own() {
     let mut database = with_lap(8 << 20);
     write_all(&mut database, 3_000, "SET old EX 100");
+    assert!(!leaves(&database).into_iter().any(is_wide));
     write_all(&mut database, 3_000, "SET new EX 100");
     let is_timeline = |leaf: &&Page| key_of(leaf.entries().last().unwrap()) >= 1 << 63;
     let (timeline, keys): (Vec<_>, Vec<_>) = leaves(&database).into_iter().partition(is_timeline);
@@ -164,13 +170,25 @@ fn dense_slices_widen_the_leaves_of_keys_and_a_direct_write_splits_its_own() {
 }
 
 #[test]
-fn a_bundle_with_many_more_keys_than_a_lap_gets_no_wide_leaves() {
-    let line = format!("SET {}", "x".repeat(200));
-    let mut database = with_lap(0);
-    write_all(&mut database, 3_000, &line);
-    database.owner.limits.lap_len = 40 << 10;
-    write_all(&mut database, 3_000, &line);
+fn sparse_slices_make_no_wide_leaves() {
+    let mut database = with_lap(8 << 20);
+    write_all(&mut database, 5_000, &format!("SET {}", "x".repeat(200)));
+    write_all(&mut database, 300, "APPEND y");
     assert!(!leaves(&database).into_iter().any(is_wide));
+}
+
+#[test]
+fn a_small_commit_after_a_pause_is_logged_and_pays_little_of_the_debt() {
+    let mut database = with_lap(8 << 20);
+    database.batch(|bundle| (0..5_000).for_each(|it| _ = run(bundle, &format!("{it}:1"), "SET value")));
+    let stored = stored_count(&database);
+    database.now += LAP_MS;
+    for key in ["one", "two"] {
+        let before = log_len(&database);
+        database.ask(key, "SET value");
+        assert!(log_len(&database) > before + 50);
+    }
+    assert!((1..100).contains(&(stored_count(&database) - stored)));
 }
 
 #[test]
@@ -233,9 +251,10 @@ fn a_random_key_does_not_favor_one_that_the_log_has_many_times() {
         database.ask("hot", "INCR");
     }
     let draw = |bundle: &mut WorkingCopy<'_>, number: u64| {
-        bundle.random_key(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).unwrap().unwrap()
+        bundle.random_key(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).unwrap()
     };
     let drawn = database.batch(|bundle| Vec::from_iter((0..1_000).map(|number| draw(bundle, number))));
+    let drawn = Vec::from_iter(drawn.into_iter().map(Option::unwrap));
     assert!(drawn.iter().filter(|name| *name == "hot").count() < 20);
     assert!(BTreeSet::from_iter(drawn).len() > 400);
 }
@@ -244,10 +263,10 @@ fn a_random_key_does_not_favor_one_that_the_log_has_many_times() {
 fn a_purge_checkpoints_so_few_keys_that_clients_hardly_wait() {
     let mut database = with_lap(8 << 20);
     database.batch(|bundle| (0..5_000).for_each(|it| _ = run(bundle, &format!("{it}:1"), "SET value")));
+    let stored = stored_count(&database);
     database.now += LAP_MS;
     assert!(database.batch(|bundle| bundle.checkpoint()));
-    let directory = database.owner.pages[&descriptor(&database).unwrap().root.id].subtrees().next().unwrap();
-    assert!((1..=512).contains(&directory.count), "{} keys", directory.count);
+    assert!((1..=512).contains(&(stored_count(&database) - stored)));
 }
 
 #[test]

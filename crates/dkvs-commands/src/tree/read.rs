@@ -151,6 +151,11 @@ impl<'a> Tree<'a> {
         self.top().map_or(0, |top| self.len_within(top, 0, positions))
     }
 
+    /// Whether the entry at this position shares a leaf with far more entries than fit an ordinary one.
+    pub(crate) fn is_in_wide_leaf(&self, position: usize) -> bool {
+        self.leaf(position).is_some_and(|(leaf, _)| leaf.count() > 1 && leaf.bytes().len() > 2 * FILL_MAX)
+    }
+
     /// The first position of the leaf that lies `offset` bytes into all entries. That leaf is not read.
     pub(crate) fn position_near(&self, mut offset: usize) -> Option<usize> {
         let mut node = self.top()?;

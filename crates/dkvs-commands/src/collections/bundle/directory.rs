@@ -19,16 +19,16 @@ use crate::tree::{PageLimits, Pager, Splice, Tree, build_from};
 /// entries, or this many bytes.
 pub(crate) const CHUNK_LEN: usize = 1 << 20;
 
+/// A write is *dense* if it replaces a key for each this many bytes. Leaves that are wide already need fewer keys, so
+/// that a steady load does not join and split them in turn.
+const DENSE_SPACING_MAX: usize = 1_500;
+const WIDE_SPACING_MAX: usize = 6_000;
+
+/// Fewer keys say too little about the load.
+const DENSE_COUNT_MIN: usize = 16;
+
 pub(crate) struct Directory<'a> {
     pub(crate) tree: Tree<'a>,
-}
-
-/// How close the keys of one [`write`] lie in the directory.
-#[derive(Clone, Copy)]
-pub(crate) enum Density {
-    /// Wide leaves would each get several of them.
-    Dense,
-    Scattered,
 }
 
 /// The first keys on a timeline that are *due*: their expiry has passed.
@@ -92,6 +92,19 @@ impl<'a> Directory<'a> {
         DueKeys { has_more: names.len() < due.len(), names }
     }
 
+    /// Whether a write that replaces the keys at these positions is dense. New keys do not count, because a bulk load
+    /// is no sign that dense writes will follow.
+    fn is_dense(&self, replaced: &[usize]) -> bool {
+        let Some((&first, &last)) = replaced.iter().min().zip(replaced.iter().max()) else { return false };
+        // With a page missing, the positions are wrong, and would request pages that are not needed.
+        if replaced.len() < DENSE_COUNT_MIN || self.tree.pager.has_fault() {
+            return false;
+        }
+        let is_wide = self.tree.is_in_wide_leaf(replaced[replaced.len() / 2]);
+        let spacing_max = if is_wide { WIDE_SPACING_MAX } else { DENSE_SPACING_MAX };
+        !self.tree.is_longer(&(first..last), replaced.len() * spacing_max)
+    }
+
     /// The position where this entry is or belongs, and the entry if it is there.
     pub(crate) fn find(&self, key: u64, name: &[u8]) -> (usize, Option<&[u8]>) {
         let (mut position, mut entry) = self.tree.find(&(0..self.tree.root.count), key);
@@ -138,15 +151,16 @@ pub(crate) fn look_up_quickly(
 pub(crate) fn write(
     root: Option<Child>,
     keys: &[(&Bytes, Option<&KeyRecord>)],
-    density: Density,
     pager: &Pager<'_>,
 ) -> Result<Option<Child>, CommandError> {
     let directory = root.map(|root| Directory::new(root, pager));
     let find = |key, name| directory.as_ref().map_or((0, None), |directory| directory.find(key, name));
     let mut splice = Splice { removed: Vec::new(), added: Vec::new() };
+    let mut replaced = Vec::new();
     for &(name, record) in keys {
         let (position, stored) = find(order(name), name);
         splice.removed.extend(stored.map(|_| position..position + 1));
+        replaced.extend(stored.and(record).map(|_| position));
         splice.added.extend(record.map(|record| (position, record.encode(name))));
         let stored_expiry = stored.and_then(KeyRecord::split).and_then(|(_, stored, _)| stored.expiry_key());
         if record.and_then(KeyRecord::expiry_key) != stored_expiry {
@@ -158,14 +172,11 @@ pub(crate) fn write(
     splice.added.sort_by(|(_, a), (_, b)| {
         key_of(a).cmp(&key_of(b)).then_with(|| KeyRecord::name_in(a).cmp(KeyRecord::name_in(b)))
     });
-    let wide_keys = match density {
-        // The expiries of neighbors are scattered over the timelines.
-        Density::Dense => 0..Timeline::Values.key(0),
-        Density::Scattered => 0..0,
-    };
     match &directory {
         Some(directory) => {
-            splice.apply_widening(&directory.tree, pager.size_limits.change_len_max, wide_keys)
+            // The timelines stay narrow, because the expiries of neighbors are scattered over them.
+            let wide_end = if directory.is_dense(&replaced) { Timeline::Values.key(0) } else { 0 };
+            splice.apply_widening(&directory.tree, pager.size_limits.change_len_max, 0..wide_end)
         }
         None => Ok(build_from(DIRECTORY_LEVEL, splice.added.into_iter().map(|(_, entry)| entry), pager)),
     }

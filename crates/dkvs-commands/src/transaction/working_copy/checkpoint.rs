@@ -12,7 +12,7 @@
 //! | that has or had pages | a page may have only one parent |
 //! | whose stale entry on a timeline a purge has met | the next purge would meet it again |
 //! | that the commit's own slice passes | it would not be pending anyway |
-//! | of a commit that exceeds a lap, or finds a large debt | the log must not grow without bound |
+//! | of a commit that exceeds a lap, or finds a long log with a large debt | the log must not grow without bound |
 
 use std::mem::take;
 
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use dkvs_proto::page::{Child, Descriptor};
 
 use super::{Contents, Source, TouchedKey, WorkingCopy};
-use crate::collections::bundle::directory::{self, Density};
+use crate::collections::bundle::directory;
 use crate::collections::bundle::entry::order;
 use crate::collections::bundle::log::head::{append, make_head};
 use crate::collections::bundle::log::record::{Header, LAP, change_len_max, encode_change, encode_mark};
@@ -34,12 +34,15 @@ const SLICE_MIN: u64 = LAP / 256;
 /// The least debt for which a purge makes a commit of its own. The commits of a busy bundle leave less.
 const IDLE_DEBT_MIN: u64 = LAP / 8;
 
-/// A commit that finds more debt logs no values.
+/// A commit that finds more debt, and a log longer than a lap, logs no values.
 const DEBT_MAX: u64 = LAP / 4;
 
 /// A slice is written in *steps*, each with as many keys as a page may have entries. A purge makes this many, and
 /// no more, because clients wait for its commit.
 const PURGE_STEPS: usize = 2;
+
+/// The slice of even the smallest commit may have a step's keys divided by this.
+const SLICES_PER_STEP: usize = 8;
 
 /// A cache's lap is at most its size divided by this, because owners weigh only its directory against other caches.
 const LAPS_PER_CACHE: usize = 16;
@@ -50,9 +53,6 @@ const LAPS_PER_BUNDLE: usize = 4;
 
 /// The lap of a small bundle, which takes [`LAP_MS`] at most. A longer one may take longer in proportion.
 const SHORT_LAP_LEN: usize = 8 << 20;
-
-/// Slices are dense if a full lap writes a key for each this many bytes of the bundle.
-const DENSE_SPACING_MAX: usize = 2_500;
 
 /// How an attempt logs and checkpoints.
 pub(super) struct Pace {
@@ -153,7 +153,10 @@ impl WorkingCopy<'_> {
             key.must_move |= key.source == Source::Tree || Descriptor::root_of(key.value()).is_some();
             len += if key.must_move { 0 } else { change_len_max(name, key.record.as_ref()) };
         }
-        if len <= self.pace.lap_len && last.debt <= DEBT_MAX {
+        // The debt of a pause is no reason to bypass a short log.
+        let is_long = |log: &Log| log.len() > self.pace.lap_len;
+        let is_behind = last.debt > DEBT_MAX && self.contents.log.as_ref().is_some_and(is_long);
+        if len <= self.pace.lap_len && !is_behind {
             return len;
         }
         self.contents.touched.values_mut().for_each(|key| key.must_move = key.is_dirty());
@@ -178,24 +181,22 @@ impl WorkingCopy<'_> {
     /// Pays as much of the debt as a commit should take, and moves the cursor so far.
     fn write_slice(&mut self, header: &mut Header) -> Result<(), CommandError> {
         let Pace { lap_len, step_count, is_asked } = self.pace;
-        let steps = if is_asked {
-            PURGE_STEPS
+        let mut count_left = if is_asked {
+            PURGE_STEPS * step_count
         } else if lap_len == 0 || header.debt < SLICE_MIN {
             0
         } else {
             // It may write twice the commit's own keys, so that a debt shrinks, and no client waits for all of it.
-            2 + 2 * self.contents.touched.len() / step_count
+            step_count.div_ceil(SLICES_PER_STEP) + 2 * self.contents.touched.len()
         };
-        for step in 0..steps {
-            if header.debt == 0 || step > 0 && self.tree.is_full() {
-                break;
-            }
+        while header.debt > 0 && count_left > 0 {
             let [orders, _] = header.next_orders(header.debt);
             let is_current = |name: &[u8]| !self.contents.touched.get(name).is_some_and(TouchedKey::is_dirty);
-            let (keys, end) = self.contents.pending(orders.clone(), step_count, is_current);
+            let (keys, end) = self.contents.pending(orders.clone(), step_count.min(count_left), is_current);
             self.write_pending(&keys)?;
             header.cursor = header.cursor.wrapping_add(end - orders.start);
             header.debt -= end - orders.start;
+            count_left = if self.tree.is_full() { 0 } else { count_left.saturating_sub(keys.len()) };
         }
         Ok(())
     }
@@ -211,18 +212,11 @@ impl WorkingCopy<'_> {
             return Ok(());
         }
         let records: Vec<(&Bytes, _)> = keys.iter().map(|key| (&key.name, key.record.as_ref())).collect();
-        let density = self.density();
-        match self.tree.attempt(None, |pager| directory::write(root, &records, density, pager))? {
+        match self.tree.attempt(None, |pager| directory::write(root, &records, pager))? {
             Some(root) => self.contents.root = root,
             None => keys.iter().for_each(|key| self.prefetch.offer_key(&key.name)),
         }
         Ok(())
-    }
-
-    fn density(&self) -> Density {
-        let key_count = usize::try_from(self.totals.key_count.max(1)).unwrap_or(usize::MAX);
-        let keys_per_lap = self.pace.lap_len / (self.totals.len / key_count).max(1);
-        if self.totals.len / DENSE_SPACING_MAX < keys_per_lap { Density::Dense } else { Density::Scattered }
     }
 
     fn write_head(&mut self, header: Header, changes: &[Vec<u8>]) -> Result<Option<Child>, CommandError> {

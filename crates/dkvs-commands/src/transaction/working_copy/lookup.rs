@@ -7,13 +7,13 @@ use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_proto::page::{Child, Descriptor};
 
 use super::{Contents, Source, TouchedKey, WorkingCopy};
-use crate::collections::bundle::directory::{self, Density, Directory};
+use crate::collections::bundle::directory::{self, Directory};
 use crate::collections::bundle::entry::KeyRecord;
 use crate::collections::bundle::log::{Log, PendingKey};
 use crate::error::CommandError;
 use crate::events::Event;
 use crate::transaction::AttemptPages;
-use crate::tree::{Fault, Pager};
+use crate::tree::Fault;
 
 impl Contents {
     /// Like [`Log::pending`], without the marked keys.
@@ -79,8 +79,7 @@ impl WorkingCopy<'_> {
         if !self.is_bundle || keys.is_empty() {
             return Ok(());
         }
-        let write = |pager: &Pager<'_>| directory::write(*root, &keys, Density::Scattered, pager);
-        if let Some(root) = self.tree.attempt(*root, write)? {
+        if let Some(root) = self.tree.attempt(*root, |pager| directory::write(*root, &keys, pager))? {
             // Only the first contents of a transaction are kept for a rollback.
             let mut marked =
                 if self.undo.contents.is_some() { std::mem::take(marked) } else { marked.clone() };

@@ -75,6 +75,11 @@ impl Log {
         directory_in(&self.head)
     }
 
+    /// The bytes of its records.
+    pub(crate) fn len(&self) -> usize {
+        parts_in(&self.head).map(|part| part.len).sum()
+    }
+
     /// The header of the last record.
     pub(crate) fn header(&self) -> Header {
         self.last.header
