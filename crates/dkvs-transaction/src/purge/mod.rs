@@ -108,7 +108,7 @@ impl Transactions {
             match self.purge_behind(&RegisterName::of_bundle(db)).await {
                 PurgeBacklog::Keys => {}
                 PurgeBacklog::Checkpoint => {
-                    sleep((began.elapsed() * REST_FACTOR).min(BACKGROUND_PAUSE)).await
+                    sleep((began.elapsed() * REST_FACTOR).min(BACKGROUND_PAUSE)).await;
                 }
                 PurgeBacklog::Nothing => return,
             }
