@@ -265,7 +265,8 @@ fn a_purge_checkpoints_so_few_keys_that_clients_hardly_wait() {
     database.batch(|bundle| (0..5_000).for_each(|it| _ = run(bundle, &format!("{it}:1"), "SET value")));
     let stored = stored_count(&database);
     database.now += LAP_MS;
-    assert!(database.batch(|bundle| bundle.checkpoint()));
+    let checkpoint = |bundle: &mut WorkingCopy<'_>| bundle.checkpoint();
+    assert!(database.batch(checkpoint));
     assert!((1..=512).contains(&(stored_count(&database) - stored)));
 }
 
