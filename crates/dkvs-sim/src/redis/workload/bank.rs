@@ -93,6 +93,7 @@ impl Worker {
             BankKey::Unused,
         ];
         let watch = Step::Watch(*pick(&keys, &mut self.random));
+        let began_in_faults = self.shared.recorder.with(|history| history.healed.is_none());
         let outcomes = self.call(&[order(bundle, Request::Step(watch), Form::Plain)]).await;
         if !matches!(outcomes[..], [Outcome::Done(_)]) {
             // That ends the watch.
@@ -100,6 +101,11 @@ impl Worker {
             return;
         }
         sleep(self.shared.plan.redis.think * self.random.random_range(0..2)).await;
+        if began_in_faults && self.shared.recorder.with(|history| history.healed.is_some()) {
+            // The faults may have broken the connection meanwhile, which is no failure of the healed cluster.
+            self.connection = None;
+            return;
+        }
         let transfer = Step::Transfer(self.shared.recorder.new_register_write(), route);
         self.call(&[order(bundle, Request::Step(transfer), Form::Watch)]).await;
     }
