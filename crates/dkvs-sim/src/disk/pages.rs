@@ -48,6 +48,10 @@ impl Disk {
         let (garbage, _) = entries(tree, Keyspace::Pages).find(|(key, _)| !intact.contains(*key))?;
         Some(format!("no state reaches page {:?}", id_in(garbage)))
     }
+
+    pub(crate) fn page_count(&self) -> u32 {
+        entries(&self.lock().visible, Keyspace::Pages).count().try_into().unwrap_or(u32::MAX)
+    }
 }
 
 #[derive(Default)]

@@ -16,6 +16,9 @@ use crate::shared::{Shared, Task};
 /// Time for a change to reach the owners that its quorum did not need.
 const SPREADS: Duration = Duration::from_secs(2);
 
+/// A sweep's time for each page. With tiny pages it has only a few marks, and reads all parents again for each few pages.
+const PAGE_SWEEP: Duration = Duration::from_millis(20);
+
 impl Simulation {
     /// Cures the servers, lets them repair and collect by themselves, and then has every register read and changed.
     pub(super) fn audit_registers(&mut self) -> bool {
@@ -62,7 +65,8 @@ impl Simulation {
             (!are_registers_at_rest(&census)).then(|| format!("{:?}", census.registers))
         };
         if !is_repaired || self.until_none("owners_catch_up", longest, lagging) {
-            self.until_none("pages_are_swept", longest, wrong_page);
+            let count = self.shared.members().map(|(_, parts)| parts.disk.page_count()).max().unwrap_or(0);
+            self.until_none("pages_are_swept", longest + PAGE_SWEEP * count, wrong_page);
         }
     }
 
