@@ -40,6 +40,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dkvs_proto::context::CONTEXT_KEY_LEN;
 use ring::hkdf::{HKDF_SHA256, Salt};
+use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
@@ -69,7 +70,7 @@ const LIMIT_SEPARATOR: &str = "_";
 pub type Key = Zeroizing<[u8; KEY_LEN]>;
 
 /// The rights of a caller. Each role includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Role {
     /// Fetch the metrics, which hold neither a key's value nor its name.

@@ -9,9 +9,10 @@ use std::str::FromStr;
 
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering::{self, NUMBER_MAX, NoDatabase, Numbering, QUORUM_KEYS, REDIS_DATABASES};
+use serde::{Deserialize, Serialize};
 
 /// One or more databases. The bits 0 to 31 stand for these numbers, and the bits from 32 on for 100 and above.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseLimit(NonZeroU64);
 
 impl DatabaseLimit {

@@ -223,7 +223,7 @@ impl Request {
                 | ClientRequest::Edit(_)
                 | ClientRequest::WriteRun(_),
             ) => false,
-            Self::Client(ClientRequest::FrontEnd(ask)) => !ask.is_publish(),
+            Self::Client(ClientRequest::FrontEnd(ask)) => ask.is_idempotent(),
             Self::Client(ClientRequest::Propose(propose)) => {
                 !propose.orders.iter().any(|order| order.action.is_first_copy())
             }

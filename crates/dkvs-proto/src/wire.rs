@@ -106,7 +106,7 @@ pub mod keys {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
-    struct Key(#[serde(with = "super::bytes")] Bytes);
+    pub(super) struct Key(#[serde(with = "super::bytes")] pub(super) Bytes);
 
     /// Writes the field.
     pub fn serialize<S: Serializer>(keys: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
@@ -117,5 +117,52 @@ pub mod keys {
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
         let keys: Vec<Key> = super::list::deserialize(from)?;
         Ok(keys.into_iter().map(|Key(key)| key).collect())
+    }
+}
+
+/// Optional byte strings.
+pub mod optional_key {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::keys::Key;
+
+    /// Writes the field.
+    pub fn serialize<S: Serializer>(key: &Option<Bytes>, to: S) -> Result<S::Ok, S::Error> {
+        key.clone().map(Key).serialize(to)
+    }
+
+    /// Reads the field.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Bytes>, D::Error> {
+        Ok(Option::deserialize(from)?.map(|Key(key)| key))
+    }
+}
+
+/// Lists and maps of byte strings, each with a value.
+pub mod keyed {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::keys::Key;
+
+    /// Writes the field.
+    pub fn serialize<S, C, T>(pairs: &C, to: S) -> Result<S::Ok, S::Error>
+    where
+        S: Serializer,
+        C: Clone + IntoIterator<Item = (Bytes, T)>,
+        T: Serialize,
+    {
+        to.collect_seq(pairs.clone().into_iter().map(|(key, value)| (Key(key), value)))
+    }
+
+    /// Reads the field.
+    pub fn deserialize<'de, D, C, T>(from: D) -> Result<C, D::Error>
+    where
+        D: Deserializer<'de>,
+        C: FromIterator<(Bytes, T)>,
+        T: Deserialize<'de>,
+    {
+        let pairs: Vec<(Key, T)> = super::list::deserialize(from)?;
+        Ok(pairs.into_iter().map(|(Key(key), value)| (key, value)).collect())
     }
 }

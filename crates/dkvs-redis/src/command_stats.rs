@@ -62,7 +62,7 @@ impl CommandStats {
     /// Counts the commands of a script. Their time belongs to the script.
     pub(crate) fn count_script(&self, script: &ScriptCalls) {
         for (name, count) in &script.counts {
-            if let Some(calls) = self.calls.get(name) {
+            if let Some(calls) = self.calls.get(&**name) {
                 calls.count.fetch_add(*count, Ordering::Relaxed);
             }
         }

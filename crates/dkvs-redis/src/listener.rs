@@ -150,11 +150,7 @@ async fn run(
     let mut probe_count = 0;
     if let Some(bound) = bound {
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
-        let reporting = front_end.clone();
-        let activity = move || reporting.activity();
-        let long_steps = front_end.registers.transactions.long_steps.clone();
-        let inbox = front_end.config.inbox.clone();
-        background.spawn(inbox.serve(front_end.peers.clone(), long_steps, address, activity));
+        background.spawn(front_end.config.inbox.clone().serve(front_end.clone(), address));
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);

@@ -30,7 +30,7 @@ use crate::connection::transport::Transport;
 use crate::front_end::FrontEnd;
 use crate::listener::{Accepted, serve_all};
 use crate::pubsub::Subscriptions;
-use crate::scripts::Invocation;
+use crate::scripts::{Invocation, ScriptCall};
 
 /// The stack that [`run_script`] needs.
 pub const STACK_LEN: usize = dkvs_commands::transaction::STACK_LEN;
@@ -65,17 +65,19 @@ pub fn run_script(
     slot: &mut Slot,
 ) -> Result<Reply, Reply> {
     let invocation = Invocation {
+        call: ScriptCall {
+            flush_right: crate::session::FlushRight::SwitchedOff,
+            keys: vec![key.clone()],
+            arguments,
+            is_read_only: false,
+            version: Version::Two,
+            role: None,
+            allowed: None,
+            db: 1,
+            seed: 0,
+        },
         run_time: Default::default(),
-        flush_right: crate::session::FlushRight::SwitchedOff,
         script: Arc::new(Script::new(source)),
-        keys: vec![key.clone()],
-        arguments,
-        is_read_only: false,
-        version: Version::Two,
-        role: None,
-        allowed: None,
-        db: 1,
-        seed: 0,
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
     };
     let limits = PageLimits { flat_len_max: VALUE_LEN_MAX, ..PageLimits::default() };

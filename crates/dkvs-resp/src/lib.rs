@@ -5,6 +5,7 @@
 
 mod decoder;
 mod inline;
+mod nested;
 mod packed;
 mod reply;
 mod version;

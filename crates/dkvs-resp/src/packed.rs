@@ -3,20 +3,23 @@
 //! A separate [`Reply`](crate::Reply) for each short element would need several times the element's bytes.
 
 use dkvs_commands::{Item, Items};
+use serde::{Deserialize, Serialize};
 
 use crate::version::Version;
 
 /// The elements of a reply, in one buffer.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "(Grouping, Items)")]
 pub struct Packed {
     /// The type of reply that the elements form.
     pub grouping: Grouping,
     pub(crate) items: Items,
+    #[serde(skip)]
     count: usize,
 }
 
 /// The kind of a [`Packed`] reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grouping {
     /// Encoded like [`Reply::Array`](crate::Reply::Array).
     Array,
@@ -65,5 +68,11 @@ impl Packed {
 
     pub(crate) fn is_nested(&self, version: Version) -> bool {
         matches!((self.grouping, version), (Grouping::NestedPairs, _) | (Grouping::Pairs, Version::Three))
+    }
+}
+
+impl From<(Grouping, Items)> for Packed {
+    fn from((grouping, items): (Grouping, Items)) -> Self {
+        Self::new(grouping, items)
     }
 }

@@ -5,7 +5,10 @@ use std::iter;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use dkvs_commands::{Item, Items, double_text};
+use dkvs_proto::wire;
+use serde::{Deserialize, Serialize};
 
+use crate::nested;
 use crate::packed::Packed;
 use crate::version::Version;
 
@@ -13,7 +16,7 @@ use crate::version::Version;
 const NESTING_MAX: usize = 8;
 
 /// A reply. Types that version 2 lacks become the closest type that it has, as in Redis.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
     /// A short text such as `OK`.
     Status(Cow<'static, str>),
@@ -22,7 +25,7 @@ pub enum Reply {
     /// A number.
     Integer(i64),
     /// A binary-safe string.
-    Bulk(Bytes),
+    Bulk(#[serde(with = "wire::bytes")] Bytes),
     /// Text for display. A bulk string in version 2.
     Verbatim(String),
     /// No value.
@@ -30,13 +33,13 @@ pub enum Reply {
     /// No list. The same as `Null` in version 3.
     NullArray,
     /// A list.
-    Array(Vec<Reply>),
+    Array(#[serde(with = "nested")] Vec<Reply>),
     /// Pairs. A flat array of keys and values in version 2.
-    Map(Vec<(Reply, Reply)>),
+    Map(#[serde(with = "nested")] Vec<(Reply, Reply)>),
     /// An unordered list. An array in version 2.
-    Set(Vec<Reply>),
+    Set(#[serde(with = "nested")] Vec<Reply>),
     /// A list of pairs. It is flat in version 2.
-    Pairs(Vec<(Reply, Reply)>),
+    Pairs(#[serde(with = "nested")] Vec<(Reply, Reply)>),
     /// A floating-point number. A bulk string in version 2.
     Double(f64),
     /// The decimal digits of a number of any size. A bulk string in version 2.
@@ -44,11 +47,11 @@ pub enum Reply {
     /// True or false. 1 or 0 in version 2.
     Boolean(bool),
     /// A message that answers no request. An array in version 2.
-    Push(Vec<Reply>),
+    Push(#[serde(with = "nested")] Vec<Reply>),
     /// A list, a set or pairs with many elements.
     Packed(Box<Packed>),
     /// A map. In version 2 it is a list of pairs.
-    NestedMap(Vec<(Reply, Reply)>),
+    NestedMap(#[serde(with = "nested")] Vec<(Reply, Reply)>),
 }
 
 impl Reply {

@@ -25,6 +25,7 @@ use dkvs_proto::page::Descriptor;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, FailureKind};
+use crate::forwarding::receipts::Receipts;
 use crate::jobs::{Job, Outcome, Transaction};
 
 /// No further transaction joins a batch once this many jobs (commands or scripts) have run, their replies have this
@@ -102,6 +103,7 @@ impl Batch {
         let mut has_used_time = has_due_keys;
         let start = Instant::now();
         let mut outcomes = Vec::new();
+        let mut receipts = Receipts::default();
         let mut effect = None;
         let mut jobs = 0;
         let mut replies_len = 0;
@@ -116,10 +118,7 @@ impl Batch {
                 transaction.tracked.as_ref().filter(|tracked| tracked.is_cached()).map(|_| index),
             );
             copy.track_own_writes(transaction.no_loop().map(|_| index));
-            let mut outcome = transaction.run(&self.key, &mut copy, self.snapshot.version);
-            if self.may_become_long && copy.has_lost_events() {
-                outcome = Err(TOO_MANY_EVENTS);
-            }
+            let outcome = receipts.run(transaction, &mut copy, |copy| self.run_one(transaction, copy));
             let uses_time = copy.take_time_use();
             has_used_time |= uses_time;
             if is_latecomer && uses_time {
@@ -159,6 +158,9 @@ impl Batch {
                 break;
             }
         }
+        if let Err(error) = receipts.write(&self.transactions, &mut outcomes, &mut copy) {
+            return copy.discard().map(|()| Err(error));
+        }
         let has_fresh_expiry = copy.has_fresh_expiry();
         let chunks_owed = copy.chunks_owed();
         let expired_count = copy.expired_count();
@@ -189,6 +191,11 @@ impl Batch {
                 notes,
             }
         }))
+    }
+
+    fn run_one(&self, transaction: &Transaction, copy: &mut WorkingCopy<'_>) -> Outcome {
+        let outcome = transaction.run(&self.key, copy, self.snapshot.version);
+        if self.may_become_long && copy.has_lost_events() { Err(TOO_MANY_EVENTS) } else { outcome }
     }
 
     /// The result if the batch could not run at all. Its first transaction fails.

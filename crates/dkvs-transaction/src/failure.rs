@@ -15,13 +15,14 @@ use dkvs_driver::error::{ErrorKind, QuorumKind};
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::{RefusalReason, USE_BUNDLE};
 use dkvs_resp::Reply;
+use serde::{Deserialize, Serialize};
 
 /// The errors of the kind [`FailureKind::Oversized`].
 const OVERSIZED: [CommandError; 3] =
     [CommandError::ChangeTooLarge, CommandError::ReadTooLarge, CommandError::LongReplyTooLong];
 
 /// An error reply.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Failure {
     kind: FailureKind,
     /// The error text, whose first word is the error code.
@@ -29,7 +30,7 @@ pub struct Failure {
 }
 
 /// Why a command has failed. Only a command that fails with `Unknown` may have written anything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureKind {
     /// The command is wrong, or does not fit the value. As in Redis, its script or transaction may go on.
     Invalid,

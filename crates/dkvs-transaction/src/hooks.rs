@@ -27,8 +27,8 @@ pub trait Hooks: Send + Sync {
     /// Counts the keys that a purge has evicted.
     fn count_evicted(&self, keys: u64);
 
-    /// Whether this is the first front end of these servers that takes clients.
-    fn is_first_among(&self, servers: &mut dyn Iterator<Item = &ServerName>) -> bool;
+    /// The first of these servers whose front end takes clients, unless this front end comes before it.
+    fn first_among(&self, servers: &mut dyn Iterator<Item = &ServerName>) -> Option<ServerName>;
 }
 
 /// How much of a batch has taken effect.

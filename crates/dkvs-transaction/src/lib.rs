@@ -12,6 +12,7 @@
 //! | a script is | in |
 //! |---|---|
 //! | queued | `queue/`, as one of the [`jobs`] of a transaction |
+//! | forwarded | `forwarding/`, if several front ends write its bundle at once |
 //! | run | `step/run.rs`, as part of a batch (`batch.rs`), or alone (`long_step/`) |
 //! | committed | `step/commit.rs`, through `attempt/commit.rs`; `step/undecided.rs` if the outcome is unknown |
 //! | repeated | `step/mod.rs`, as the table in `step/repeat.rs` decides |
@@ -22,6 +23,7 @@
 // The life of a transaction.
 pub mod attempt;
 mod batch;
+mod forwarding;
 pub mod jobs;
 mod long_step;
 mod purge;
@@ -48,6 +50,7 @@ use dkvs_driver::register::PageMemory;
 use dkvs_metrics::LenEstimate;
 
 use self::backpressure::Backpressure;
+use self::forwarding::Routes;
 use self::hooks::Hooks;
 pub use self::long_step::LongSteps;
 use self::machine::work_queue::WorkQueue;
@@ -69,6 +72,7 @@ pub struct Transactions {
     pub long_steps: Arc<LongSteps>,
     arrivals: Arc<Arrivals>,
     forecasts: Arc<Mutex<Forecasts>>,
+    routes: Arc<Routes>,
     page_memory: PageMemory,
     bundle_sizes: Arc<BundleSizes>,
     hooks: Arc<dyn Hooks>,
@@ -96,6 +100,7 @@ impl Transactions {
             long_steps: Arc::new(LongSteps::new(machine::step_limits())),
             arrivals: Arc::default(),
             forecasts: Arc::default(),
+            routes: Arc::new(Routes::new(machine::random())),
             page_memory,
             bundle_sizes,
             hooks,
@@ -112,6 +117,7 @@ impl Transactions {
             long_steps: self.long_steps.clone(),
             arrivals,
             forecasts,
+            routes: self.routes.clone(),
             expired_keys: self.expired_keys.clone(),
             ..Self::new(
                 cluster,

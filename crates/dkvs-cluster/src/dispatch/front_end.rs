@@ -16,9 +16,9 @@ impl Dispatcher {
         let Some(front_end) = &self.status.config.front_end else {
             return reply.send(ClientAnswer::FrontEnd(FrontEndAnswer::Absent));
         };
-        // Refuse a publish that is late or may be a duplicate. If its lease has ended, it could arrive after a later
-        // message of the same publisher. And no message may be delivered twice.
-        if ask.is_publish() && (!lease.holds() || reply.may_be_repeated()) {
+        // Refuse a publish or a batch that is late or may be a duplicate. If its lease has ended, it could arrive after a
+        // later one of the same sender. And none may take effect twice.
+        if !ask.is_idempotent() && (!lease.holds() || reply.may_be_repeated()) {
             return reply.send(NOT_DONE);
         }
         let answer = front_end(ask);

@@ -43,7 +43,8 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | FrontEndAsk::LongSteps
             | FrontEndAsk::KillScript(_)
             | FrontEndAsk::Abandoned(_)
-            | FrontEndAsk::HeldUp(_),
+            | FrontEndAsk::HeldUp(_)
+            | FrontEndAsk::Forward(_),
         )) => Role::Admin,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
         // Only front ends send barriers, and front ends have the admin role.

@@ -1,6 +1,8 @@
 //! Blocking pops, as the commands on single keys that they consist of. The caller does the waiting.
 
 use bytes::Bytes;
+use dkvs_proto::wire;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::lists::End;
 use super::several_keys::{SIDES, pop};
@@ -15,10 +17,11 @@ const UNDO_COUNT_MAX: usize = 1_000;
 const UNDO_LEN_MAX: usize = 512 << 10;
 
 /// `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX`, `BLMPOP`, `BZMPOP`, `BLMOVE` or `BRPOPLPUSH`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BlockingPop {
     /// The keys. The pop uses the first that has elements.
+    #[serde(with = "wire::keys")]
     pub keys: Vec<Bytes>,
     /// The timeout. `None` waits forever.
     pub timeout_ms: Option<u64>,
@@ -28,7 +31,12 @@ pub struct BlockingPop {
     pub is_sorted: bool,
     pub(crate) end: End,
     /// Where a move puts its element.
+    #[serde(serialize_with = "wire::keyed::serialize", deserialize_with = "read_target")]
     pub(crate) target: Option<(Bytes, End)>,
+}
+
+fn read_target<'de, D: Deserializer<'de>>(from: D) -> Result<Option<(Bytes, End)>, D::Error> {
+    wire::keyed::deserialize(from).map(|mut targets: Vec<_>| targets.pop())
 }
 
 impl BlockingPop {

@@ -103,7 +103,9 @@ pub use self::page_commit::PageCommit;
 pub use self::runner::{Runner, flatten, paginate};
 pub use self::step_kind::StepKind;
 pub use self::tree_transaction::Changes;
-pub use self::working_copy::{Evicted, Note, ProcedureLimits, Rewrite, Sighting, WorkingCopy};
+pub use self::working_copy::{
+    Evicted, Note, ProcedureLimits, RECEIPT_MS, Receipt, Rewrite, Sighting, WorkingCopy,
+};
 pub use crate::collections::bundle::describe_bundle;
 pub use crate::collections::bundle::entry::{KeyRecord, order as key_order};
 pub use crate::collections::bundle::eviction::{ExpiryRun, chunks_added, expiry_runs};

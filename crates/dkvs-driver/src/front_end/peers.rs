@@ -3,9 +3,9 @@
 use std::io;
 
 use dkvs_core::ring::servers::ServerName;
-use dkvs_net::CallOptions;
+use dkvs_net::{CallError, CallOptions};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
+use dkvs_proto::message::front_end::{ForwardOutcome, ForwardedBatch, FrontEndAnswer, FrontEndAsk};
 use dkvs_proto::message::{Answer, Request};
 use tokio::time::{Instant, timeout};
 
@@ -55,6 +55,29 @@ impl Driver {
         }
         snapshot.look_again(server);
         None
+    }
+
+    /// Forwards transactions to the front end of a server. It gives up on a silent server as soon as a commit would.
+    pub async fn forward(&self, server: &ServerName, batch: ForwardedBatch) -> ForwardOutcome {
+        let snapshot = self.snapshot();
+        let Some(server) = snapshot.ring.servers().position(server) else { return ForwardOutcome::Refused };
+        let options = CallOptions {
+            passed_on: true,
+            silence: Some(self.silence(self.timeout())),
+            ..CallOptions::until(Instant::now() + self.timeout())
+        };
+        let request = ClientRequest::FrontEnd(FrontEndAsk::Forward(Box::new(batch)));
+        let call = async { self.call(&snapshot, server, request, options, true)?.over_link(true).await };
+        match call.await.map(|answered| answered.answer) {
+            Ok(Answer::Client(ClientAnswer::FrontEnd(FrontEndAnswer::Forwarded(outcome)))) => outcome,
+            Ok(_) => ForwardOutcome::Unknown,
+            Err(error) => {
+                if matches!(error, CallError::Silent(_) | CallError::Absent(_)) {
+                    snapshot.suspect(server);
+                }
+                if error.nothing_was_done() { ForwardOutcome::Refused } else { ForwardOutcome::Unknown }
+            }
+        }
     }
 
     /// Whether a server's machine refuses connections to its port, so that it is known not to run.

@@ -1,5 +1,5 @@
 //! What the Redis front ends of different servers ask each other: pub/sub, their addresses for Sentinel clients,
-//! their long steps, and the databases in which departed clients have left writes behind.
+//! their long steps, the databases in which departed clients have left writes behind, and forwarded transactions.
 //!
 //! A server only passes these requests to the front end of its process. They do not depend on the ring.
 
@@ -38,6 +38,8 @@ pub enum FrontEndAsk {
     Abandoned(#[serde(with = "wire::list")] Vec<AbandonedWrite>),
     /// Tells where writes wait whose clients have timed out at the caller. Needs protocol 19.
     HeldUp(HeldUpNotice),
+    /// Runs transactions in a bundle. Executed at most once. Needs protocol 19.
+    Forward(Box<ForwardedBatch>),
 }
 
 impl FrontEndAsk {
@@ -45,6 +47,12 @@ impl FrontEndAsk {
     #[must_use]
     pub fn is_publish(&self) -> bool {
         matches!(self, Self::Publish(_) | Self::Spread(_))
+    }
+
+    /// Whether the request may be executed twice without harm.
+    #[must_use]
+    pub fn is_idempotent(&self) -> bool {
+        !self.is_publish() && !matches!(self, Self::Forward(_))
     }
 }
 
@@ -72,6 +80,51 @@ pub enum FrontEndAnswer {
     LongSteps(#[serde(with = "wire::list")] Vec<LongStepReport>),
     /// The answer to [`FrontEndAsk::KillScript`]: whether the script is now sure to have no effect.
     Killed(bool),
+    /// The answer to [`FrontEndAsk::Forward`].
+    Forwarded(ForwardOutcome),
+}
+
+/// Transactions that one front end asks another to run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForwardedBatch {
+    /// The stored number of the bundle.
+    pub db: u8,
+    /// The batch's id.
+    pub id: BatchId,
+    /// The sources of the scripts, after [`ForwardOutcome::LacksScript`].
+    #[serde(with = "wire::keys")]
+    pub scripts: Vec<Bytes>,
+    /// The encoded transactions, in their order.
+    #[serde(with = "wire::keys")]
+    pub transactions: Vec<Bytes>,
+}
+
+/// The id of a [`ForwardedBatch`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct BatchId {
+    /// A random number that the sender draws when it starts.
+    pub origin: u64,
+    /// Counts the sender's batches for this bundle.
+    pub number: u64,
+}
+
+/// What has become of a [`ForwardedBatch`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ForwardOutcome {
+    /// Its first transactions have taken effect, and the others never will.
+    Ran {
+        /// The encoded results of those transactions.
+        #[serde(with = "wire::bytes")]
+        results: Bytes,
+        /// Whether the receiver has lately run the transactions of another front end too, or its own.
+        is_shared: bool,
+    },
+    /// Nothing was done, because the receiver does not know a script.
+    LacksScript,
+    /// Nothing was done, and the sender must run the transactions itself.
+    Refused,
+    /// Transactions may take effect now, later or never.
+    Unknown,
 }
 
 /// A long step: a script or transaction that blocks other commands on its key or bundle.

@@ -2,10 +2,12 @@
 //!
 //! A [`RefusedCommand`] carries the reason in its name, as `EVAL/several_keys`, so older clients can read the report.
 
+use serde::{Deserialize, Serialize};
+
 use super::register::RefusedCommand;
 
 /// Why a Redis command was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RefusalReason {
     /// The command needs a register or a bundle, and its database has quorum keys.

@@ -13,6 +13,8 @@ use dkvs_transaction::machine;
 use dkvs_transaction::reply_budget::values_len_max;
 use smallvec::SmallVec;
 
+use super::forwarding::ForwardedProcedure;
+use super::lookup::checked;
 use super::plan::{KeyOperation, Plan};
 use super::spec::{Answer, CallContext, Spec};
 use crate::session::Session;
@@ -37,6 +39,12 @@ impl Call {
         let context = CallContext { db, seed: machine::random(), may_write, flush_right };
         Self { spec, words: words.to_vec(), context }
     }
+
+    /// The call that another front end has forwarded. `None` if the words are no command.
+    pub(super) fn of_words(words: Vec<Bytes>, context: CallContext) -> Option<Self> {
+        words.first()?;
+        Some(Self { spec: checked(&words).ok()?, words, context })
+    }
 }
 
 impl Procedure for Call {
@@ -50,6 +58,10 @@ impl Procedure for Call {
 
     fn is_read_only(&self) -> bool {
         !self.spec.may_write(&self.words)
+    }
+
+    fn encode(&self) -> Option<Bytes> {
+        Some(ForwardedProcedure::Call(self.words.clone(), self.context).encode())
     }
 
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {

@@ -37,7 +37,7 @@ impl RegisterJob {
         words: &[Bytes],
     ) -> Result<Option<Self>, Failure> {
         let procedure = |register| {
-            let job = Job::Procedure(Arc::new(Call::new(session, db, spec, words)));
+            let job: Job = Job::Procedure(Arc::new(Call::new(session, db, spec, words)));
             Ok(Some(Self { register, job, finish: None }))
         };
         // In a bundle, a command runs as a procedure if it has no [`Plan`], or has a special handler for bundles.
@@ -84,8 +84,14 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         // Boxed, to keep the future of every plain command small.
         Done::Procedure(returned) => Box::pin(finish_script(front_end, returned)).await,
-        Done::Revisions(_) | Done::Popped(..) | Done::Streams(_) | Done::Purged { .. } => {
-            unreachable!("`WATCH` and blocking commands make their own replies, and a purge has no client")
+        Done::Revisions(_)
+        | Done::Popped(..)
+        | Done::Streams(_)
+        | Done::Forwarded(_)
+        | Done::Purged { .. } => {
+            unreachable!(
+                "`WATCH` and blocking commands make their own replies, and the others have no client"
+            )
         }
     }
 }

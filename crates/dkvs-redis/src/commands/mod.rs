@@ -29,6 +29,8 @@ pub(crate) mod merging;
 
 pub(crate) mod job;
 
+pub(crate) mod forwarding;
+
 pub(crate) mod call;
 
 pub(crate) mod handlers;

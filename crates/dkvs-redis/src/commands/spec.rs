@@ -10,6 +10,7 @@ use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 
 use crate::commands::plan::Plan;
 use crate::peers::drain::WhileDraining;
@@ -117,7 +118,7 @@ pub(crate) type Planner = fn(&[Bytes]) -> Result<Plan, Failure>;
 pub(crate) type BundleHandler = fn(&mut WorkingCopy<'_>, &[Bytes], CallContext) -> Answer;
 
 /// What a command in a transaction knows of its caller.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct CallContext {
     /// The database as the client has named it.
     pub(crate) db: u8,

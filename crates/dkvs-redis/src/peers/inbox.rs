@@ -4,14 +4,15 @@ use std::sync::{Arc, OnceLock};
 
 use dkvs::HealthState;
 use dkvs_metrics::{KeyFigures, Requests, Source};
-use dkvs_proto::message::activity::FrontEndActivity;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
-use dkvs_transaction::LongSteps;
+use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
-use crate::peers::{Peers, carrier, number};
+use crate::commands::forwarding::run_forwarded;
+use crate::front_end::FrontEnd;
+use crate::peers::{carrier, number};
 use crate::pubsub;
 
 /// Limit on queued requests. Each other front end has at most one request with messages in flight.
@@ -80,40 +81,39 @@ impl Inbox {
     }
 
     /// Answers requests until the future is dropped. An empty host in `address` means the server's host.
-    pub(crate) async fn serve(
-        self,
-        peers: Arc<Peers>,
-        long_steps: Arc<LongSteps>,
-        address: Address,
-        activity: impl Fn() -> FrontEndActivity,
-    ) {
+    pub(crate) async fn serve(self, front_end: Arc<FrontEnd>, address: Address) {
         let (sender, mut requests) = mpsc::channel(WAITING_MAX);
         if self.requests.set(sender).is_err() {
             return;
         }
         while let Some((ask, caller)) = requests.recv().await {
             // The server may have stopped.
-            match self.answer(&peers, &long_steps, &address, &activity, ask) {
+            match self.answer(&front_end, &address, ask) {
                 Either::Left(answer) => drop(caller.send(answer)),
-                Either::Right(counts) => {
-                    drop(tokio::spawn(async { caller.send(FrontEndAnswer::Counts(counts.await)) }));
-                }
+                Either::Right(answer) => drop(tokio::spawn(async { caller.send(answer.await) })),
             }
         }
     }
 
     fn answer(
         &self,
-        peers: &Arc<Peers>,
-        long_steps: &LongSteps,
+        front_end: &Arc<FrontEnd>,
         address: &Address,
-        activity: &dyn Fn() -> FrontEndActivity,
         ask: FrontEndAsk,
-    ) -> Either<FrontEndAnswer, impl Future<Output = Vec<u32>> + use<>> {
+    ) -> Either<FrontEndAnswer, BoxFuture<'static, FrontEndAnswer>> {
+        let peers = &front_end.peers;
         let subscriptions = &peers.subscriptions;
+        let long_steps = &front_end.registers.transactions.long_steps;
         Either::Left(match ask {
-            FrontEndAsk::Spread(messages) => return Either::Right(carrier::spread(peers, messages)),
-            FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(activity())),
+            FrontEndAsk::Spread(messages) => {
+                return Either::Right(carrier::spread(peers, messages).map(FrontEndAnswer::Counts).boxed());
+            }
+            FrontEndAsk::Forward(batch) => {
+                return Either::Right(
+                    run_forwarded(front_end.clone(), batch).map(FrontEndAnswer::Forwarded).boxed(),
+                );
+            }
+            FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(front_end.activity())),
             FrontEndAsk::LongSteps => FrontEndAnswer::LongSteps(long_steps.reports()),
             FrontEndAsk::KillScript(id) => FrontEndAnswer::Killed(long_steps.kill(id)),
             FrontEndAsk::Abandoned(_) => FrontEndAnswer::Counts(Vec::new()),

@@ -343,12 +343,12 @@ impl Peers {
         self.follow_ring().iter().map(|outbox| outbox.peer()).collect()
     }
 
-    /// Whether this is the first front end of these servers that takes clients. In doubt it is, so several front ends
-    /// may think so for a moment.
-    pub(crate) fn is_first_among<'a>(
+    /// The first of these servers whose front end takes clients, unless this front end comes before it. In doubt it
+    /// does, so several front ends may think so for a moment.
+    pub(crate) fn first_among<'a>(
         self: &Arc<Self>,
         servers: impl Iterator<Item = &'a ServerName>,
-    ) -> bool {
+    ) -> Option<ServerName> {
         self.follow_ring();
         let own = self.cluster.driver().own_servers();
         let outboxes = lock(&self.outboxes);
@@ -356,7 +356,7 @@ impl Peers {
         for server in servers.take_while(|server| !own.contains(server)) {
             let Some((outbox, _)) = outboxes.by_name.get(server) else { continue };
             if outbox.peer().takes_clients() {
-                return false;
+                return Some(server.clone());
             }
             unprobed = unprobed.or(outbox.probe_requested().is_none().then_some(outbox));
         }
@@ -364,7 +364,7 @@ impl Peers {
         if let Some(outbox) = unprobed {
             outbox.queue_probe();
         }
-        true
+        None
     }
 
     /// The reason to send clients to another server, if there is one.

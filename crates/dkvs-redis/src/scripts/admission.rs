@@ -24,7 +24,7 @@ impl Invocation {
         if !self.has_role_for(spec) {
             let text = "ACL failure in script: this user has no permissions to run the";
             Err(Failure::other(format_args!("{text} '{}' command", spec.name)))
-        } else if spec.flags.role == Role::Write && self.is_read_only {
+        } else if spec.flags.role == Role::Write && self.call.is_read_only {
             Err(Failure::fixed("ERR Write commands are not allowed from read-only scripts."))
         } else if spec.reads_streams && StreamRead::parse(&words[0], &words[1..])?.block_ms.is_some() {
             let name = String::from_utf8_lossy(&words[0]);
@@ -44,7 +44,7 @@ impl Invocation {
     }
 
     fn has_role_for(&self, spec: &Spec) -> bool {
-        self.role.is_none_or(|role| role >= spec.flags.role)
+        self.call.role.is_none_or(|role| role >= spec.flags.role)
     }
 }
 

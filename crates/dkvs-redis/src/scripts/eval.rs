@@ -1,6 +1,6 @@
 //! `EVAL` and its variants: finds the script and its key, and starts it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
@@ -9,7 +9,7 @@ use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Job;
 use dkvs_transaction::machine;
 
-use super::{Invocation, Keyless};
+use super::{Invocation, Keyless, ScriptCall};
 use crate::commands::handlers::scripting::{load_script, split_eval};
 use crate::commands::job::{RegisterJob, finish_script};
 use crate::commands::spec::{Running, Spec};
@@ -38,9 +38,8 @@ pub(crate) async fn parse_eval(
     if is_read_only && script.declares_writes() {
         return Err(Failure::fixed("ERR Can not execute a script with write flag using *_ro command."));
     }
-    Ok(Arc::new(Invocation {
+    let call = ScriptCall {
         is_read_only: is_read_only || script.is_read_only(),
-        script,
         keys: keys.to_vec(),
         arguments: rest.to_vec(),
         version: session.version,
@@ -49,9 +48,8 @@ pub(crate) async fn parse_eval(
         db,
         flush_right: session.caller.flush_right(true),
         seed: machine::random(),
-        run_time: Mutex::default(),
-        subscriptions: front_end.subscriptions.clone(),
-    }))
+    };
+    Ok(Arc::new(Invocation::new(front_end, script, call)))
 }
 
 impl RegisterJob {

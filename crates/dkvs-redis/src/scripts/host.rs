@@ -23,9 +23,9 @@ use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::jobs::Returned;
 use dkvs_transaction::jobs::calls::ScriptCalls;
 
-use super::Invocation;
 use super::admission::not_in_scripts;
 use super::reach::{Abort, Reach};
+use super::{Invocation, ScriptCall};
 use crate::commands::call::{call, run_plan};
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::hits::key_lookups;
@@ -60,7 +60,7 @@ pub(super) struct Host<'a, 'p> {
 
 impl<'a, 'p> Host<'a, 'p> {
     pub(super) fn new(invocation: &'a Invocation, reach: Reach<'a>, copy: &'a mut WorkingCopy<'p>) -> Self {
-        let arguments = invocation.keys.iter().chain(&invocation.arguments);
+        let arguments = invocation.call.keys.iter().chain(&invocation.call.arguments);
         Self {
             invocation,
             reach,
@@ -156,7 +156,7 @@ impl<'a, 'p> Host<'a, 'p> {
     }
 
     fn call_context(&self) -> CallContext {
-        let Invocation { db, seed, role, is_read_only, flush_right, .. } = *self.invocation;
+        let ScriptCall { db, seed, role, is_read_only, flush_right, .. } = self.invocation.call;
         let may_write = !is_read_only && role.is_none_or(|role| role >= Role::Write);
         // Each command gets another seed, so that two random draws of one script differ.
         CallContext { db, seed: seed.wrapping_add(self.key_commands), may_write, flush_right }
@@ -172,7 +172,7 @@ impl<'a, 'p> Host<'a, 'p> {
             ("ping", _) => Err(Failure::arity("ping")),
             ("publish" | "spublish", _) => self.publish(words),
             ("select", [_, db]) => match databases::parse(db) {
-                Ok(db) if db == self.invocation.db => Ok(Reply::OK),
+                Ok(db) if db == self.invocation.call.db => Ok(Reply::OK),
                 Ok(_) => return Err(self.reach.refuse(spec)),
                 Err(failure) => Err(failure),
             },
@@ -183,7 +183,7 @@ impl<'a, 'p> Host<'a, 'p> {
 
     /// Buffers a message until the commit. So the reply can count only the subscribers of this front end.
     fn publish(&mut self, words: &[Bytes]) -> Answer {
-        if let Some(allowed) = self.invocation.allowed {
+        if let Some(allowed) = self.invocation.call.allowed {
             allowed.check_channels(&words[1..2])?;
         }
         let message = pubsub::message(words)?;
@@ -229,7 +229,7 @@ impl dkvs_lua::Host for Host<'_, '_> {
     }
 
     fn random(&self) -> u64 {
-        self.invocation.seed
+        self.invocation.call.seed
     }
 
     fn has_page_miss(&self) -> bool {

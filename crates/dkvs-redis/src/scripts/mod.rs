@@ -26,23 +26,38 @@ use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
 use dkvs_commands::tree::PageLimits;
 use dkvs_lua::{Sandbox, Script};
 use dkvs_proto::page::PageIds;
+use dkvs_proto::wire;
 use dkvs_resp::Version;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Procedure, Returned};
 use dkvs_transaction::machine::time;
 use dkvs_transaction::procedure_limits;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::host::Host;
 use self::reach::{Abort, Reach};
+use crate::commands::forwarding::ForwardedProcedure;
+use crate::front_end::FrontEnd;
 use crate::lock;
 use crate::pubsub::Subscriptions;
 use crate::session::{Allowed, FlushRight};
 
-/// One `EVAL`, with what it needs of its caller.
+/// One `EVAL`, at the front end that runs it.
 pub(crate) struct Invocation {
     pub(crate) script: Arc<Script>,
+    pub(crate) call: ScriptCall,
+    pub(crate) subscriptions: Arc<Subscriptions>,
+    /// The time of all its attempts so far.
+    pub(crate) run_time: Mutex<Duration>,
+}
+
+/// The arguments of an `EVAL`, and what it needs of its caller.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ScriptCall {
+    #[serde(with = "wire::keys")]
     pub(crate) keys: Vec<Bytes>,
+    #[serde(with = "wire::keys")]
     pub(crate) arguments: Vec<Bytes>,
     pub(crate) is_read_only: bool,
     pub(crate) version: Version,
@@ -53,9 +68,6 @@ pub(crate) struct Invocation {
     /// The random seed. Each attempt draws the same numbers, so that it needs the pages that were fetched for the
     /// attempt before.
     pub(crate) seed: u64,
-    pub(crate) subscriptions: Arc<Subscriptions>,
-    /// The time of all its attempts so far.
-    pub(crate) run_time: Mutex<Duration>,
 }
 
 /// How an attempt without a key has ended.
@@ -66,13 +78,17 @@ pub(crate) enum Keyless {
 }
 
 impl Invocation {
+    pub(crate) fn new(front_end: &FrontEnd, script: Arc<Script>, call: ScriptCall) -> Self {
+        Self { script, call, subscriptions: front_end.subscriptions.clone(), run_time: Mutex::default() }
+    }
+
     pub(crate) fn has_keys(&self) -> bool {
-        !self.keys.is_empty()
+        !self.call.keys.is_empty()
     }
 
     /// The key, if the script declares exactly one.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
-        self.keys.first().filter(|first| self.keys.iter().all(|key| key == *first))
+        self.call.keys.first().filter(|first| self.call.keys.iter().all(|key| key == *first))
     }
 
     /// Runs the script until it touches a key. Call this only on a worker.
@@ -81,7 +97,7 @@ impl Invocation {
             AttemptPages::new(FetchedPages::default(), None, PageIds::default(), PageLimits::default());
         let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), &pages);
         copy.procedure_limits = procedure_limits::short();
-        match self.run_within(Reach::OneOf(&self.keys), &mut copy) {
+        match self.run_within(Reach::OneOf(&self.call.keys), &mut copy) {
             Ok(returned) => Ok(Keyless::Returned(returned)),
             Err(Abort::Refused(failure)) => Err(failure),
             Err(Abort::NeedsKey(key)) => Ok(Keyless::Touched(key)),
@@ -92,26 +108,39 @@ impl Invocation {
     fn run_within(&self, reach: Reach<'_>, copy: &mut WorkingCopy<'_>) -> Result<Returned, Abort> {
         let mut host = Host::new(self, reach, copy);
         let run = |sandbox: &mut Sandbox| {
-            sandbox.run(&self.script, &self.keys, &self.arguments, self.version, &mut host)
+            sandbox.run(&self.script, &self.call.keys, &self.call.arguments, self.call.version, &mut host)
         };
         let begun = Instant::now();
         let ran = Sandbox::of_this_thread(run);
-        *lock(&self.run_time) += begun.elapsed();
+        self.add_run_time(begun.elapsed());
         host.conclude(ran)
     }
 }
 
 impl Procedure for Invocation {
     fn carried_len(&self) -> usize {
-        self.arguments.iter().map(Bytes::len).max().unwrap_or(0)
+        self.call.arguments.iter().map(Bytes::len).max().unwrap_or(0)
     }
 
     fn is_read_only(&self) -> bool {
-        self.is_read_only || self.role.is_some_and(|role| role < Role::Write)
+        self.call.is_read_only || self.call.role.is_some_and(|role| role < Role::Write)
     }
 
     fn script_sha(&self) -> Option<&str> {
         Some(self.script.sha())
+    }
+
+    fn script_source(&self) -> Option<&[u8]> {
+        Some(self.script.source())
+    }
+
+    fn encode(&self) -> Option<Bytes> {
+        Some(ForwardedProcedure::Script { sha: self.script.sha(), call: self.call.clone() }.encode())
+    }
+
+    fn add_run_time(&self, time: Duration) {
+        let mut run_time = lock(&self.run_time);
+        *run_time = run_time.saturating_add(time);
     }
 
     fn run_time(&self) -> Duration {

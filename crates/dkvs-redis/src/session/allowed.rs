@@ -9,13 +9,14 @@ use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering::{self, Numbering};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_transaction::failure::{Failure, FailureKind};
+use serde::{Deserialize, Serialize};
 
 use crate::commands::spec::{Execution, Handler, Spec};
 use crate::keyspace::databases;
 use crate::keyspace::old_use::EVENT_PREFIXES;
 
 /// A credential's limit, in the cluster's present numbering.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Allowed {
     pub(super) limit: DatabaseLimit,
     pub(super) numbering: Numbering,

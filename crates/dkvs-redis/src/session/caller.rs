@@ -12,6 +12,7 @@ use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 
 use super::Allowed;
 use super::recent_writes::RecentWrites;
@@ -22,7 +23,7 @@ use crate::requests::Change;
 use crate::tracking::TrackedCommand;
 
 /// Whether a client may flush a database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum FlushRight {
     Granted,
     NeedsAdmin,

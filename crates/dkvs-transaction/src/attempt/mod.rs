@@ -128,6 +128,12 @@ impl RegisterTransaction {
         self.undecided.is_some()
     }
 
+    /// Whether other clients are known to write the register too.
+    #[must_use]
+    pub fn is_contended(&self) -> bool {
+        self.is_contended
+    }
+
     /// What the register's next transaction should begin with, once this one is done.
     pub fn take_forecast(&mut self) -> Forecast {
         std::mem::take(&mut self.forecast)

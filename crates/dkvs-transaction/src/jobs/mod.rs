@@ -13,11 +13,14 @@ use dkvs_commands::{BlockingPop, Class, Command, Reply, StreamRead};
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::register::Effect;
+use dkvs_proto::wire;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use self::calls::ScriptCalls;
 use self::streams::read_copy;
 use crate::failure::Failure;
+use crate::forwarding::receipts::BatchMember;
 use crate::reply_budget::{Charged, values_len_max};
 use crate::tracked::Tracked;
 
@@ -34,6 +37,8 @@ pub(crate) struct Transaction {
     pub(crate) must_be_known: bool,
     /// Set if the client caches what the transaction reads, or wants no invalidations for what it writes.
     pub(crate) tracked: Option<Box<dyn Tracked>>,
+    /// Set if another front end has [forwarded](crate::forwarding) the transaction.
+    pub(crate) forwarded: Option<BatchMember>,
 }
 
 /// A transaction that waits in the queue of its register.
@@ -58,21 +63,24 @@ pub(crate) enum StepSize {
 }
 
 /// What `WATCH` has seen.
+#[derive(Clone, Serialize, Deserialize)]
 pub enum Watched {
     /// The version of a register.
     Version(u64),
     /// Keys of a bundle.
-    Revisions(Revisions),
+    Revisions(#[serde(with = "wire::keyed")] Revisions),
 }
 
 /// Watched keys of a bundle, each with its revision, which the key's next write changes.
 pub type Revisions = BTreeMap<Bytes, u64>;
 
-/// One piece of work in a transaction.
-pub enum Job {
+/// One piece of work in a transaction. On its way to another front end, `P` is an encoded procedure.
+#[derive(Serialize, Deserialize)]
+pub enum Job<P = Arc<dyn Procedure>> {
     /// Runs a command.
     Command {
         /// The key of the register, or one in the bundle.
+        #[serde(with = "wire::bytes")]
         key: Bytes,
         /// What to do with its value.
         command: Command,
@@ -80,16 +88,17 @@ pub enum Job {
         count: usize,
     },
     /// Runs code with several commands.
-    Procedure(Arc<dyn Procedure>),
+    Procedure(P),
     /// Finds the revisions of these keys of a bundle.
     Watch {
         /// The keys to watch.
+        #[serde(with = "wire::keys")]
         keys: Vec<Bytes>,
         /// Whether the client may write, so that absent keys get an entry.
         may_write: bool,
     },
     /// Pops from the first of these keys of a bundle that has more elements than the number beside it.
-    Pop(Box<BlockingPop>, Vec<(Bytes, usize)>),
+    Pop(Box<BlockingPop>, #[serde(with = "wire::keyed")] Vec<(Bytes, usize)>),
     /// Reads streams of a bundle.
     ReadStreams {
         /// The streams, and what to read of them.
@@ -128,6 +137,19 @@ pub trait Procedure: Send + Sync {
         None
     }
 
+    /// The source of its script. `None` for a command.
+    fn script_source(&self) -> Option<&[u8]> {
+        None
+    }
+
+    /// The procedure as another front end can run it, if one can.
+    fn encode(&self) -> Option<Bytes> {
+        None
+    }
+
+    /// Adds to its [`run_time`](Self::run_time) what it has taken at another front end.
+    fn add_run_time(&self, _time: Duration) {}
+
     /// How long its Lua code has run so far, in all attempts.
     fn run_time(&self) -> Duration {
         Duration::ZERO
@@ -138,7 +160,7 @@ pub trait Procedure: Send + Sync {
 }
 
 /// A procedure's result.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Returned {
     /// The reply. An error here rolls nothing back.
     pub answer: Result<dkvs_resp::Reply, Failure>,
@@ -179,18 +201,20 @@ pub(crate) struct Applied {
 pub type Results = Option<Vec<Done>>;
 
 /// The result of a [`Job`].
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Done {
     /// The reply of a command or a flush.
     Command(Reply),
     /// The result of a procedure.
     Procedure(Returned),
     /// The revisions of the watched keys.
-    Revisions(Revisions),
+    Revisions(#[serde(with = "wire::keyed")] Revisions),
     /// The key that had the elements, and the pop's reply.
-    Popped(Bytes, Reply),
+    Popped(#[serde(with = "wire::bytes")] Bytes, Reply),
     /// A reply for each stream that was read.
     Streams(Vec<Reply>),
+    /// The encoded results of a forwarded transaction.
+    Forwarded(#[serde(with = "wire::bytes")] Bytes),
     /// The result of a purge.
     Purged {
         /// What another purge would do.
@@ -201,7 +225,7 @@ pub enum Done {
 }
 
 /// The most urgent work that a purge has left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PurgeBacklog {
     /// Keys are due for deletion.
     Keys,
@@ -232,6 +256,7 @@ impl Done {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
             Self::Procedure(returned) => returned.reply_len(),
             Self::Streams(replies) => replies.iter().map(Reply::carried_len).sum(),
+            Self::Forwarded(results) => results.len(),
             Self::Revisions(_) | Self::Purged { .. } => 0,
         }
     }
@@ -244,7 +269,7 @@ impl Done {
             }
             Self::Procedure(returned) => returned.answer.as_ref().is_ok_and(has_string),
             Self::Streams(_) => self.reply_len() > 0,
-            Self::Revisions(_) | Self::Purged { .. } => false,
+            Self::Revisions(_) | Self::Forwarded(_) | Self::Purged { .. } => false,
         }
     }
 }
@@ -264,7 +289,7 @@ fn has_string(reply: &dkvs_resp::Reply) -> bool {
 
 impl Transaction {
     pub(crate) fn of(jobs: Vec<Job>) -> Self {
-        Self { jobs, watched: None, must_be_known: false, tracked: None }
+        Self { jobs, watched: None, must_be_known: false, tracked: None, forwarded: None }
     }
 
     /// Runs the jobs. `version` is the register's version before any transaction of the batch changed it. After an
@@ -304,9 +329,13 @@ impl Transaction {
 
     /// The SHA-1 of its first script.
     pub(crate) fn script_sha(&self) -> Option<&str> {
+        self.procedures().find_map(Procedure::script_sha)
+    }
+
+    pub(crate) fn procedures(&self) -> impl Iterator<Item = &dyn Procedure> {
         self.jobs
             .iter()
-            .find_map(|job| if let Job::Procedure(procedure) = job { procedure.script_sha() } else { None })
+            .filter_map(|job| if let Job::Procedure(procedure) = job { Some(&**procedure) } else { None })
     }
 
     /// Its command, if the client wants no invalidations for its own writes.
@@ -323,7 +352,10 @@ impl Transaction {
         let Ok(Applied { results: Some(results), effect: Some(_), .. }) = outcome else {
             return Risk::Nothing;
         };
-        if !self.jobs.iter().zip(results).any(|(job, done)| job.may_have_written(done)) {
+        // The origin of a forwarded transaction learns its outcome from the receipt.
+        if self.forwarded.is_some()
+            || !self.jobs.iter().zip(results).any(|(job, done)| job.may_have_written(done))
+        {
             Risk::Nothing
         } else if self.must_be_known || results.iter().any(Done::has_data) {
             Risk::Data

@@ -133,15 +133,9 @@ impl Transactions {
     }
 
     /// Whether this front end looks after the bundle. Only one does, so that the cost is the same for any number of
-    /// them: the first that is up, among those of the owners and then of all servers.
+    /// them: its [writer](Self::other_writer).
     pub(crate) fn is_on_duty(&self, db: u8) -> bool {
-        let ring = self.cluster.ring();
-        if !ring.features().has_met() {
-            return false;
-        }
-        let servers = ring.servers();
-        let order = self.cluster.bundle_owners(db).into_iter().chain(servers.indices());
-        self.hooks.is_first_among(&mut order.filter_map(|index| Some(&servers.get(index)?.name)))
+        self.cluster.ring().features().has_met() && self.other_writer(db).is_none()
     }
 
     /// The bundles in this front end's care that have keys. It asks each server at most once, and only one owner about

@@ -83,7 +83,7 @@ impl Transactions {
         }
     }
 
-    fn enqueue(
+    pub(crate) fn enqueue(
         self: &Arc<Self>,
         name: RegisterName,
         transaction: Transaction,
@@ -112,7 +112,9 @@ impl Transactions {
         let mut queue = Queue::new(name, &self.arrivals);
         loop {
             queue.take_arrivals();
-            self.advance(&mut queue).await;
+            if !self.forward(&mut queue).await {
+                self.advance(&mut queue).await;
+            }
             queue.gather().await;
             if queue.try_release() {
                 return;
@@ -150,7 +152,7 @@ impl Transactions {
     }
 
     /// Removes the first transactions from `queue`, and gives them these outcomes.
-    fn answer(&self, queue: &mut Queue<'_>, outcomes: Vec<Outcome>) {
+    pub(crate) fn answer(&self, queue: &mut Queue<'_>, outcomes: Vec<Outcome>) {
         for (QueuedTransaction { caller, .. }, outcome) in queue.waiting.drain(..outcomes.len()).zip(outcomes)
         {
             let charged = outcome.map(|applied| {

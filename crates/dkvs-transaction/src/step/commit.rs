@@ -47,6 +47,10 @@ impl Step<'_> {
             Some(Err(error)) => Ended::Unavailable { count, failure: error.into() },
             Some(Ok(Some(_version))) => {
                 self.transactions.announce(db, notes, CommitStatus::Decided).await;
+                if batch.purges {
+                    let transactions = &batch.transactions[..count];
+                    self.transactions.routes.note_step(db, transactions, self.transaction.is_contended());
+                }
                 self.transactions.expired_keys.fetch_add(ran.expired_count, Ordering::Relaxed);
                 // The forecast lets the next step guess its snapshot instead of reading it. But a guess has no server
                 // time, and the next batch probably needs the time if this one did.

@@ -16,7 +16,7 @@ mod commit;
 pub(crate) mod forecasts;
 pub(crate) mod repeat;
 mod run;
-mod undecided;
+pub(crate) mod undecided;
 
 use std::sync::Arc;
 

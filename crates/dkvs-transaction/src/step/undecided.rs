@@ -5,17 +5,17 @@
 //! pipeline waits: many libraries discard all replies of a pipeline if one is an error. The transactions of other
 //! clients fail meanwhile.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::time::Duration;
 
 use dkvs_driver::Error;
-use dkvs_driver::error::QuorumReport;
 use tokio::time::{Instant, sleep};
 
 use crate::RETRY_PAUSE;
 use crate::attempt::RegisterTransaction;
 use crate::failure::{Failure, FailureKind};
-use crate::jobs::{Outcome, QueuedTransaction, Risk};
+use crate::jobs::{Outcome, QueuedTransaction, Risk, Transaction};
 use crate::queue::Queue;
 
 const BEHIND_UNDECIDED: Failure = Failure::of(
@@ -27,13 +27,15 @@ const BEHIND_UNDECIDED: Failure = Failure::of(
 pub(crate) type Sent = Result<Option<u64>, Error>;
 
 /// A commit that may take effect now, later or never.
-struct Undecided<'a> {
-    report: &'a QuorumReport,
-    /// Whether resending the commit may still reveal its outcome.
-    can_be_learned: bool,
-    write_wait_max: Duration,
+pub(crate) struct Undecided<'a> {
+    /// Why its outcome is unknown.
+    pub(crate) reason: &'a (dyn Display + Sync),
+    /// The error for the transactions that have written.
+    pub(crate) unknown: Failure,
+    /// Whether another try may still reveal its outcome.
+    pub(crate) can_be_learned: bool,
     /// The time since the commit first failed.
-    age: Duration,
+    pub(crate) age: Duration,
 }
 
 /// Resends a commit while its outcome is unknown. Returns `None` once nobody waits for it. `outcomes` belong to the
@@ -47,13 +49,12 @@ pub(crate) async fn await_outcome(
     let since = Instant::now();
     while let Err(Error::Unknown(report)) = &sent {
         let undecided = Undecided {
-            report,
+            reason: report,
+            unknown: Error::Unknown(report.clone()).into(),
             can_be_learned: transaction.is_undecided(),
-            write_wait_max: queue.name.keyspace().outage().write_wait_max(),
             age: since.elapsed(),
         };
-        queue.take_arrivals();
-        undecided.fail_those_not_waiting(&mut queue.waiting, outcomes);
+        undecided.fail_those_not_waiting(queue, outcomes, Transaction::risk);
         if outcomes.is_empty() {
             return None;
         }
@@ -64,11 +65,21 @@ pub(crate) async fn await_outcome(
 }
 
 impl Undecided<'_> {
-    /// Fails the transactions that wait no longer, and removes them and their outcomes.
-    fn fail_those_not_waiting(&self, queue: &mut VecDeque<QueuedTransaction>, outcomes: &mut Vec<Outcome>) {
+    /// Fails the transactions that wait no longer, and removes them and their outcomes. `outcomes` has what is known of
+    /// each transaction of the commit.
+    pub(crate) fn fail_those_not_waiting<T>(
+        &self,
+        queue: &mut Queue<'_>,
+        outcomes: &mut Vec<T>,
+        risk: impl Fn(&Transaction, &T) -> Risk,
+    ) {
+        queue.take_arrivals();
+        let write_wait_max = queue.name.keyspace().outage().write_wait_max();
+        let queue = &mut queue.waiting;
         let behind = queue.split_off(outcomes.len());
-        let waits = |queued: &QueuedTransaction, outcome: &Outcome| {
-            self.is_worth_waiting(queued.transaction.risk(outcome)) && !queued.is_withdrawn()
+        let waits = |queued: &QueuedTransaction, outcome: &T| {
+            self.is_worth_waiting(risk(&queued.transaction, outcome), write_wait_max)
+                && !queued.is_withdrawn()
         };
         let waiting = queue.iter().zip(&*outcomes).filter(|(queued, outcome)| waits(queued, outcome));
         let waiting_pipelines: BTreeSet<u64> = waiting.filter_map(|(queued, _)| queued.pipeline).collect();
@@ -80,7 +91,7 @@ impl Undecided<'_> {
                 queue.push_back(queued);
                 outcomes.push(outcome);
             } else {
-                let failure = self.failure(queued.transaction.risk(&outcome));
+                let failure = self.failure(risk(&queued.transaction, &outcome));
                 drop(queued.caller.send(Err(failure)));
             }
         }
@@ -95,11 +106,11 @@ impl Undecided<'_> {
         }
     }
 
-    fn is_worth_waiting(&self, risk: Risk) -> bool {
+    fn is_worth_waiting(&self, risk: Risk, write_wait_max: Duration) -> bool {
         self.can_be_learned
             && match risk {
                 Risk::Nothing => false,
-                Risk::Write => self.age < self.write_wait_max,
+                Risk::Write => self.age < write_wait_max,
                 Risk::Data => true,
             }
     }
@@ -110,9 +121,9 @@ impl Undecided<'_> {
             // reply cannot be sent.
             Risk::Nothing => Failure::new(
                 FailureKind::Unavailable,
-                format!("TRYAGAIN the command has shared its step with a write, and {}", self.report),
+                format!("TRYAGAIN the command has shared its step with a write, and {}", self.reason),
             ),
-            Risk::Write | Risk::Data => Error::Unknown(self.report.clone()).into(),
+            Risk::Write | Risk::Data => self.unknown.clone(),
         }
     }
 }

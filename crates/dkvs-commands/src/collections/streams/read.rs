@@ -2,6 +2,8 @@
 //! commands, and does the waiting for `BLOCK`.
 
 use bytes::Bytes;
+use dkvs_proto::wire;
+use serde::{Deserialize, Serialize};
 
 use super::command::StreamCommand;
 use super::delivery::Delivery;
@@ -27,20 +29,24 @@ const UNBALANCED_XREADGROUP: &str =
     "Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.";
 
 /// A read of several streams. Its methods name a stream by its index among the keys.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StreamRead {
     /// The streams.
+    #[serde(with = "wire::keys")]
     pub keys: Vec<Bytes>,
     /// `None` for `XREAD`.
+    #[serde(with = "wire::optional_key")]
     pub group: Option<Bytes>,
     /// How long the read waits for entries. 0 is forever, and `None` not at all.
     pub block_ms: Option<u64>,
     /// The most entries to return from each stream.
     pub count: usize,
+    #[serde(with = "wire::bytes")]
     consumer: Bytes,
     /// `NOACK` sets this: entries count as acknowledged when they are delivered, so they never become pending.
     is_acknowledged: bool,
     /// For each stream, the id after which it reads. `None` is `$` or `>`.
+    #[serde(with = "wire::list")]
     starts: Vec<Option<StreamId>>,
 }
 

@@ -22,6 +22,8 @@ mod expiry;
 
 mod keys;
 
+mod receipts;
+
 mod listing;
 
 mod capacity;
@@ -51,6 +53,7 @@ use self::expiry::PurgeDebt;
 use self::journal::{Journal, JournalSize};
 pub use self::journal::{Note, Rewrite, Sighting};
 pub use self::limits::ProcedureLimits;
+pub use self::receipts::{RECEIPT_MS, Receipt};
 use super::attempt_pages::AttemptPages;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;

@@ -94,8 +94,8 @@ impl Hooks for Audience {
         self.inbox.count_evicted(keys);
     }
 
-    fn is_first_among(&self, servers: &mut dyn Iterator<Item = &ServerName>) -> bool {
-        self.peers.is_first_among(servers)
+    fn first_among(&self, servers: &mut dyn Iterator<Item = &ServerName>) -> Option<ServerName> {
+        self.peers.first_among(servers)
     }
 }
 
