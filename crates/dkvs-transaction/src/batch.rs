@@ -52,6 +52,8 @@ pub(crate) struct Batch {
     pub(crate) transactions: Vec<Arc<Transaction>>,
     /// How many of the transactions arrived before the snapshot was read. The others are latecomers.
     pub(crate) older_len: usize,
+    /// How many of them arrived before the snapshot's time was read. Only these may depend on it.
+    pub(crate) timed_len: usize,
     /// Whether the batch also maintains a bundle: it deletes one *chunk*, a bounded number, of expired keys, and uses
     /// the log. A transaction that runs alone does neither, so that a full disk or a limit refuses only its own writes.
     pub(crate) purges: bool,
@@ -121,7 +123,7 @@ impl Batch {
             let outcome = receipts.run(transaction, &mut copy, |copy| self.run_one(transaction, copy));
             let uses_time = copy.take_time_use();
             has_used_time |= uses_time;
-            if is_latecomer && uses_time {
+            if index >= self.timed_len && uses_time {
                 copy.roll_back();
                 break;
             }
@@ -232,9 +234,8 @@ impl Batch {
     /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next snapshot should have the
     /// time.
     fn purge(&self, copy: &mut WorkingCopy<'_>) -> bool {
-        // If all transactions are latecomers, the snapshot was guessed and not read, so its time cannot prove an
-        // expiry.
-        if copy.purge().is_err() || self.older_len == 0 {
+        // A time that was guessed and not read cannot prove an expiry.
+        if copy.purge().is_err() || self.timed_len == 0 {
             copy.roll_back();
         }
         copy.take_time_use()
@@ -280,6 +281,7 @@ mod tests {
             snapshot,
             transactions,
             older_len,
+            timed_len: older_len,
             purges: false,
             cache_len: None,
             has_tracked_keys: false,

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | queued | `queue/`, as one of the [`jobs`] of a transaction |
 //! | forwarded | `forwarding/`, if several front ends write its bundle at once |
-//! | run | `step/run.rs`, as part of a batch (`batch.rs`), or alone (`long_step/`) |
+//! | run | `step/run.rs`, as part of a batch (`batch.rs`), perhaps early (`step/ahead.rs`), or alone (`long_step/`) |
 //! | committed | `step/commit.rs`, through `attempt/commit.rs`; `step/undecided.rs` if the outcome is unknown |
 //! | repeated | `step/mod.rs`, as the table in `step/repeat.rs` decides |
 //!

@@ -81,6 +81,13 @@ impl AttemptPages {
         }
     }
 
+    /// Adds the pages of an undecided commit, for an attempt that builds on it.
+    #[must_use]
+    pub fn with_new_pages(mut self, pages: &[Page]) -> Self {
+        Arc::make_mut(&mut self.fetched.pages).extend(pages.iter().map(|page| (page.id(), page.clone())));
+        self
+    }
+
     /// Lets attempts on the bundle `db` share the work of folding its log.
     #[must_use]
     pub fn with_logs(self, logs: LogCache, db: u8) -> Self {

@@ -95,6 +95,10 @@ impl PageCommit {
         cache.insert(&self.pages);
     }
 
+    pub(super) fn pages(&self) -> &[Page] {
+        &self.pages
+    }
+
     pub(crate) fn carried_len(&self) -> usize {
         total_len(&self.pages)
     }

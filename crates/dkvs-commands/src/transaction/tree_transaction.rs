@@ -8,7 +8,7 @@
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
-use dkvs_proto::page::{Child, Descriptor, PageId};
+use dkvs_proto::page::{Child, Descriptor, Page, PageId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::attempt_pages::AttemptPages;
@@ -236,6 +236,12 @@ impl Changes {
     #[must_use]
     pub fn uploaded() -> Self {
         Self { is_uploaded: true, ..Self::default() }
+    }
+
+    /// The pages that the commit carries.
+    #[must_use]
+    pub fn new_pages(&self) -> &[Page] {
+        self.page_commit.as_deref().map_or(&[], PageCommit::pages)
     }
 
     /// The command that commits an attempt which has ended with this slot.

@@ -129,8 +129,7 @@ impl RegisterTransaction {
     }
 
     /// Whether other clients are known to write the register too.
-    #[must_use]
-    pub fn is_contended(&self) -> bool {
+    pub(crate) fn is_contended(&self) -> bool {
         self.is_contended
     }
 

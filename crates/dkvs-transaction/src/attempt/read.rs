@@ -1,6 +1,6 @@
 //! Begins an [attempt](super) by taking its snapshot: from a direct read, a reservation or a guess.
 
-use dkvs_commands::transaction::StepKind;
+use dkvs_commands::transaction::{AttemptPages, Changes, StepKind};
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
@@ -65,10 +65,24 @@ impl RegisterTransaction {
         })
     }
 
-    fn guess(&self, value: Option<Value>, version: u64) -> Taken {
+    /// The pages of the tree that the present attempt has made, before it commits these changes.
+    pub(crate) fn pages_after(&self, changes: &Changes) -> Option<AttemptPages> {
+        Some(self.attempt.as_ref()?.reader.attempt_pages().with_new_pages(changes.new_pages()))
+    }
+
+    /// Reads the time that a snapshot would have now.
+    pub(crate) async fn read_clock(&self) -> Result<Reading, Error> {
+        Ok(self.read_directly().await?.clock)
+    }
+
+    /// This client's own time. No result may depend on it.
+    pub(crate) fn own_clock(&self) -> Reading {
         let driver = &self.register.driver;
-        let clock = Reading { earliest: driver.earliest_ms(), ..Reading::anonymous(driver.wall_ms()) };
-        Taken { value, clock, version, timekeeper: None, reservation: None }
+        Reading { earliest: driver.earliest_ms(), ..Reading::anonymous(driver.wall_ms()) }
+    }
+
+    fn guess(&self, value: Option<Value>, version: u64) -> Taken {
+        Taken { value, clock: self.own_clock(), version, timekeeper: None, reservation: None }
     }
 
     async fn read_directly(&self) -> Result<Taken, Error> {

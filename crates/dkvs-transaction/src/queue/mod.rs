@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use crate::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
 use crate::lock;
 use crate::long_step::TICK;
+use crate::step::ahead::Ahead;
 
 /// The most ticks of the event loop for which a queue gathers transactions between two steps.
 const GATHERING_TICKS_MAX: usize = 8;
@@ -33,6 +34,8 @@ pub(crate) struct Queue<'a> {
     pub(crate) name: RegisterName,
     pub(crate) waiting: VecDeque<QueuedTransaction>,
     pub(crate) purge_budget: PurgeBudget,
+    /// The next batch, if it has begun on the result of the last.
+    pub(crate) ahead: Option<Ahead>,
     arrivals: &'a Arrivals,
 }
 
@@ -49,7 +52,7 @@ impl Arrivals {
 
 impl<'a> Queue<'a> {
     pub(crate) fn new(name: RegisterName, arrivals: &'a Arrivals) -> Self {
-        Self { name, waiting: VecDeque::new(), purge_budget: PurgeBudget::FRESH, arrivals }
+        Self { name, waiting: VecDeque::new(), purge_budget: PurgeBudget::FRESH, ahead: None, arrivals }
     }
 
     pub(crate) fn take_arrivals(&mut self) {

@@ -17,6 +17,7 @@ use crate::{Transactions, lock};
 impl Step<'_> {
     /// Stores the result of an attempt, if the snapshot is still current.
     pub(super) async fn commit(&mut self, queue: &mut Queue<'_>, batch: &Batch, ran: Ran) -> Ended {
+        queue.ahead = self.run_ahead(queue, batch, &ran).await;
         let mut outcomes = ran.outcomes;
         let cache = ran.slot.value.as_ref().filter(|_| batch.cache_len.is_some()).and_then(Descriptor::of);
         let db = queue.name.db;
@@ -53,9 +54,13 @@ impl Step<'_> {
                 }
                 self.transactions.expired_keys.fetch_add(ran.expired_count, Ordering::Relaxed);
                 // The forecast lets the next step guess its snapshot instead of reading it. But a guess has no server
-                // time, and the next batch probably needs the time if this one did.
+                // time, and the next batch probably needs the time if this one did, unless it has run already.
                 let forecast = self.transaction.take_forecast();
-                let forecast = if ran.has_used_time { forecast.without_guess() } else { forecast };
+                let forecast = if ran.has_used_time && queue.ahead.is_none() {
+                    forecast.without_guess()
+                } else {
+                    forecast
+                };
                 lock(&self.transactions.forecasts).put(&queue.name, forecast);
                 let evictions_owed = cache.map_or(0, |after| {
                     let before = batch.snapshot.slot.value.as_ref().and_then(Descriptor::of);

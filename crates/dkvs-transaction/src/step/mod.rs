@@ -12,6 +12,7 @@
 //! | a page miss | the attempt, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
 //! | an unknown outcome | the same commit, which is applied once | [`undecided`] | nobody waits for it |
 
+pub(crate) mod ahead;
 mod commit;
 pub(crate) mod forecasts;
 pub(crate) mod repeat;
@@ -25,6 +26,7 @@ use dkvs_commands::transaction::Changes;
 use dkvs_driver::register::RegisterSnapshot;
 use tokio::time::Instant;
 
+use self::ahead::take_ahead;
 use self::repeat::{Circumstances, Ended, Next, is_oversized, next};
 use self::run::StepRunner;
 use crate::attempt::RegisterTransaction;
@@ -122,7 +124,10 @@ impl<'a> Step<'a> {
     /// Makes one attempt. `Err` means that it ended before the commit.
     async fn attempt(&mut self, queue: &mut Queue<'_>) -> Result<Ended, Ended> {
         let batch = Arc::new(self.read(queue).await?);
-        let ran = self.run(queue, &batch).await?;
+        let (batch, ran) = match take_ahead(queue, &batch).await {
+            Some(ahead) => ahead,
+            None => (batch.clone(), self.run(queue, &batch).await?),
+        };
         Ok(self.commit(queue, &batch, ran).await)
     }
 
@@ -147,22 +152,25 @@ impl<'a> Step<'a> {
             snapshot.map_err(|error| Ended::Unavailable { count: before_read, failure: error.into() })?;
         // The *latecomers*, which arrived during the read, may still share the commit, which saves them a sync.
         queue.take_arrivals();
-        let batch = self.next_batch(queue, snapshot, before_read);
+        // A snapshot that was guessed from the previous commit, and not read, predates all the transactions.
+        let older_len = if snapshot.is_guess { 0 } else { before_read };
+        let batch = Batch { older_len, timed_len: older_len, ..self.batch_from(queue, 0, snapshot) };
         self.transactions.transacted_len.saw(batch.value_len());
         self.may_purge = batch.purges;
         Ok(batch)
     }
 
-    fn next_batch(&self, queue: &Queue<'_>, snapshot: RegisterSnapshot, before_read: usize) -> Batch {
-        let first = &queue.waiting[0];
+    /// The batch that begins with the queue's transaction at `start`. All its transactions are latecomers.
+    fn batch_from(&self, queue: &Queue<'_>, start: usize, snapshot: RegisterSnapshot) -> Batch {
+        let first = &queue.waiting[start];
         let is_shared = first.size == StepSize::Shared;
-        let others = queue.waiting.iter().take(if is_shared { JOBS_MAX } else { 1 }).skip(1);
+        let others = queue.waiting.range(start..).take(if is_shared { JOBS_MAX } else { 1 }).skip(1);
         let others = others.take_while(|queued| queued.size == StepSize::Shared && !queued.is_withdrawn());
         Batch {
             key: queue.name.key.clone(),
             transactions: [first].into_iter().chain(others).map(|it| it.transaction.clone()).collect(),
-            // A snapshot that was guessed from the previous commit, and not read, predates all the transactions.
-            older_len: if snapshot.is_guess { 0 } else { before_read },
+            older_len: 0,
+            timed_len: 0,
             snapshot,
             // Only a bundle needs its expired keys deleted here. Servers themselves remove expired registers.
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),

@@ -69,11 +69,14 @@ impl Transactions {
         let may_become_long = batch.may_become_long;
         let is_single = batch.transactions.len() == 1;
         transaction.set_fetched_len_max(Some(SHORT_FETCHED_LEN_MAX).filter(|_| may_become_long && is_single));
-        let commands_max = self.long_steps.limits.short_commands_max;
-        let limited =
-            |pages: AttemptPages| if may_become_long { pages.with_commands_max(commands_max) } else { pages };
-        let ran = transaction.run(|pages| self.run_batch(batch.clone(), limited(pages))).await?;
+        let ran = transaction.run(|pages| self.run_batch(batch.clone(), self.limited(batch, pages))).await?;
         Ok(ran.transpose()?)
+    }
+
+    /// Limits the commands of a batch that may continue as a long step.
+    pub(super) fn limited(&self, batch: &Batch, pages: AttemptPages) -> AttemptPages {
+        let commands_max = self.long_steps.limits.short_commands_max;
+        if batch.may_become_long { pages.with_commands_max(commands_max) } else { pages }
     }
 
     /// Runs a batch once, on a worker if that may take long.

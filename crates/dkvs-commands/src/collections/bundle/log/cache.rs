@@ -1,7 +1,7 @@
 //! Keeps the newest [`Log`] of each bundle, so that the next version costs only its new records.
 //!
 //! It affects only speed. Page ids tell whether a version continues the one that is known, and any other is folded from
-//! its first record.
+//! its first record. That includes the version after one whose commit was folded early, and then refused.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -39,7 +39,7 @@ impl LogCache {
         lock(&self.logs).len()
     }
 
-    /// The log of a *decided* version of the bundle `db` with this root, if it has one.
+    /// The log of a version of the bundle `db` with this root, if it has one.
     pub(crate) fn open(
         &self,
         db: u8,

@@ -64,7 +64,7 @@ impl Fold {
         self.record(link.key).filter(|record| record.page.id() == link.id)
     }
 
-    /// Adds the record that follows `previous` in a decided log, unless the fold has it already, or ends otherwise.
+    /// Adds the record that follows `previous` in a log, unless the fold has it already, or ends otherwise.
     /// `None` if it is malformed.
     pub(super) fn push(&mut self, page: Page, previous: Option<Child>) -> Option<()> {
         let last = self.records.back();
