@@ -24,6 +24,7 @@ mod browsing {
 mod bundles {
     mod eviction_stories;
     mod expiry_stories;
+    mod forwarding_stories;
     mod log_stories;
     mod long_jobs_stories;
     mod long_steps_stories;

@@ -133,7 +133,10 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             config.background_bytes_max = scarcity.background_bytes_max;
         }
         let inbox = front_end::PresentInbox::default();
-        config.front_end = shared.plan.redis.short_timeout.map(|_| inbox.for_server());
+        // Front ends ask each other about clients that have timed out, and forward the commands of bundles.
+        let redis = &shared.plan.redis;
+        config.front_end =
+            (redis.short_timeout.is_some() || redis.bundle.is_some()).then(|| inbox.for_server());
         let ip = shared.ips[me.as_usize()];
         let socket = SimSocket::listen(ip, PORT, shared.network_faults.clone(), shared.trace.clone()).await?;
         parts.disk.lock().page_cache_hits = shared.plan.page_cache_hits;

@@ -25,7 +25,7 @@ use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::barrier::{Barrier, CachedGets};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Read, ReadMany, Token};
 use dkvs_proto::message::edit::Edit;
-use dkvs_proto::message::front_end::{FrontEndAsk, HeldUpNotice};
+use dkvs_proto::message::front_end::{BatchId, ForwardedBatch, FrontEndAsk, HeldUpNotice};
 use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
@@ -390,8 +390,20 @@ fn requests() -> Vec<(Role, Request)> {
     requests.push((Role::Admin, Request::Client(ClientRequest::Barrier(barrier))));
     requests.push((Role::Admin, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity))));
     let held_up = FrontEndAsk::HeldUp(HeldUpNotice { sender: 1, number: 1, databases: Vec::new() });
-    let between_front_ends =
-        [FrontEndAsk::LongSteps, FrontEndAsk::KillScript(1), FrontEndAsk::Abandoned(Vec::new()), held_up];
+    let id = BatchId { origin: 1, number: 1 };
+    let forward = FrontEndAsk::Forward(Box::new(ForwardedBatch {
+        db: 48,
+        id,
+        scripts: Vec::new(),
+        transactions: Vec::new(),
+    }));
+    let between_front_ends = [
+        FrontEndAsk::LongSteps,
+        FrontEndAsk::KillScript(1),
+        FrontEndAsk::Abandoned(Vec::new()),
+        held_up,
+        forward,
+    ];
     requests
         .extend(between_front_ends.map(|ask| (Role::Admin, Request::Client(ClientRequest::FrontEnd(ask)))));
     let edit = Edit {
@@ -433,6 +445,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::FrontEnd(FrontEndAsk::KillScript(_)) => 74,
             ClientRequest::FrontEnd(FrontEndAsk::Abandoned(_)) => 75,
             ClientRequest::FrontEnd(FrontEndAsk::HeldUp(_)) => 83,
+            ClientRequest::FrontEnd(FrontEndAsk::Forward(_)) => 87,
             ClientRequest::FrontEnd(_) => 40,
             ClientRequest::ScopedPut(..) => 45,
             ClientRequest::ScopedGet(..) => 46,
@@ -554,7 +567,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=86), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=87), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

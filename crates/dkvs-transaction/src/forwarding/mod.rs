@@ -91,6 +91,7 @@ impl Transactions {
             self.answer(queue, outcomes);
             return true;
         }
+        tracing::debug!(%writer, ?outcome, "a forwarded batch has no results");
         self.routes.note_failure(db);
         let is_refused = matches!(outcome, ForwardOutcome::Refused | ForwardOutcome::LacksScript);
         if !is_refused && queue.waiting.iter().take(count).any(|queued| queued.transaction.may_write()) {

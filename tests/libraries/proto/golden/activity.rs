@@ -6,7 +6,8 @@ use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, 
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource, OldNumbers};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{
-    AbandonedEvent, AbandonedWrite, FrontEndAnswer, FrontEndAsk, HeldUpDatabase, HeldUpNotice, LongStepReport,
+    AbandonedEvent, AbandonedWrite, BatchId, ForwardOutcome, ForwardedBatch, FrontEndAnswer, FrontEndAsk,
+    HeldUpDatabase, HeldUpNotice, LongStepReport,
 };
 use dkvs_proto::message::{Answer, Request};
 
@@ -45,7 +46,12 @@ pub(super) fn messages() -> Vec<Golden> {
     let old_numbers = OldNumbers { followed: Numbering::Bundles, are_used: true, are_caches: false };
     let renumber =
         |name, numbering| request(name, Request::Admin(AdminRequest::Renumber { epoch: 5, numbering }));
+    let id = BatchId { origin: 1, number: 2 };
+    let batch = ForwardedBatch { db: 32, id, scripts: vec!["a".into()], transactions: vec!["b".into()] };
+    let ran = ForwardOutcome::Ran { results: "a".into(), is_shared: true };
     vec![
+        ask("front_end_ask/forward", FrontEndAsk::Forward(Box::new(batch))),
+        tell("front_end_answer/forwarded", FrontEndAnswer::Forwarded(ran)),
         ask("front_end_ask/long_steps", FrontEndAsk::LongSteps),
         ask("front_end_ask/kill_script", FrontEndAsk::KillScript(1)),
         ask("front_end_ask/abandoned", FrontEndAsk::Abandoned(vec![abandoned])),
