@@ -67,13 +67,16 @@ impl Driver {
             ..CallOptions::until(Instant::now() + self.timeout())
         };
         let request = ClientRequest::FrontEnd(FrontEndAsk::Forward(Box::new(batch)));
-        let call = async { self.call(&snapshot, server, request, options, true)?.over_link(true).await };
+        let call =
+            async { self.call(&snapshot, server, request, options, true)?.fenced().over_link(true).await };
         match call.await.map(|answered| answered.answer) {
             Ok(Answer::Client(ClientAnswer::FrontEnd(FrontEndAnswer::Forwarded(outcome)))) => outcome,
             Ok(_) => ForwardOutcome::Unknown,
             Err(error) => {
-                if matches!(error, CallError::Silent(_) | CallError::Absent(_)) {
+                if matches!(error, CallError::Silent(_) | CallError::Absent(_) | CallError::Broken(_)) {
+                    // The server is probably the proposer too, and the next commit must not wait for it again.
                     snapshot.suspect(server);
+                    self.registers().skip(snapshot.name(server));
                 }
                 if error.nothing_was_done() { ForwardOutcome::Refused } else { ForwardOutcome::Unknown }
             }

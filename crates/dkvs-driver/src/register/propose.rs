@@ -50,9 +50,6 @@ const LAST_SHARE: u32 = 8;
 /// The longest wait for the release of a reservation. If the release fails, the reservation expires anyway.
 const RELEASE_MAX: Duration = Duration::from_millis(100);
 
-/// How long the client skips an owner that other servers can reach but the client cannot.
-const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
-
 /// The reason why an owner has refused to propose. It sends the same refusal for both causes, and under load the first
 /// is more likely.
 const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because it is catching up or has no vote; \
@@ -402,9 +399,7 @@ impl Submission<'_> {
         if is_redirected {
             // The owner that sent the redirection sees this owner as up. So only the client cannot reach it, and later
             // commands would be redirected here in vain too.
-            let until = Instant::now() + UNREACHABLE_FOR;
-            *lock(&self.register.driver.registers().unreachable) =
-                Some((self.route.snapshot.name(owner), until));
+            self.register.driver.registers().skip(self.route.snapshot.name(owner));
         }
         self.pass_over(owner);
         Attempt::InVain

@@ -19,11 +19,15 @@ use tokio::time::Instant;
 
 use super::page_memory::PageMemory;
 use super::usual_time::UsualTime;
+use crate::lock;
 use crate::read::coalesce::Coalescer;
 use crate::routing::snapshot::Snapshot;
 
 /// How many strings above 8 MiB a client reads at a time. The limit is lower if memory is scarce.
 const LONG_FETCHES_MAX: usize = 4;
+
+/// How long the client skips an owner that other servers can reach but the client cannot.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
 /// What all registers of one client share.
 pub struct Shared {
@@ -110,5 +114,12 @@ impl Default for Shared {
             logs: LogCache::default(),
             long_fetches: Semaphore::new(memory::scaled(LONG_FETCHES_MAX, Share::LargeReader)),
         }
+    }
+}
+
+impl Shared {
+    /// Passes over an owner for a while, even if the others still take it for the proposer.
+    pub(crate) fn skip(&self, owner: ServerName) {
+        *lock(&self.unreachable) = Some((owner, Instant::now() + UNREACHABLE_FOR));
     }
 }

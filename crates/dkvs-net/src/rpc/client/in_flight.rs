@@ -157,7 +157,7 @@ impl Peers {
             extension: question.extension,
             is_on_stream: false,
             silent_at,
-            failover_after: if question.is_idempotent {
+            failover_after: if question.may_start_late {
                 question.failover_after.map(|silence| allowed(silence, distance))
             } else {
                 // A server that has shown a sign of life may start the request up to the deadline.

@@ -175,6 +175,7 @@ impl Shared {
             wants_link: false,
             is_parked: false,
             is_idempotent,
+            may_start_late: is_idempotent,
             failover_after: None,
             extension: None,
         }
@@ -194,6 +195,8 @@ struct Question {
     is_parked: bool,
     /// Whether the request is known to be harmless if executed twice, or late.
     is_idempotent: bool,
+    /// Whether it is harmless if the request starts after its caller has given up.
+    may_start_late: bool,
     /// How long a silence ends the call, even after a sign of life.
     failover_after: Option<Duration>,
     extension: Option<Extension>,
@@ -256,6 +259,13 @@ impl Calling {
     /// server may then start it at any time up to the deadline.
     pub fn with_failover(mut self, has_alternative: bool) -> Self {
         self.question.failover_after = if has_alternative { self.question.options.silence } else { None };
+        self
+    }
+
+    /// Says that the caller itself keeps a request that it has given up from taking effect. It may then
+    /// [fail over](Self::with_failover) as from an idempotent one.
+    pub fn fenced(mut self) -> Self {
+        self.question.may_start_late = true;
         self
     }
 

@@ -79,7 +79,7 @@ impl InFlight {
         let mut left = copies.clone();
         let runtime = shared.runtime.clone();
         let asking = runtime.spawn(async move {
-            let Question { kind, is_idempotent, failover_after, .. } = question;
+            let Question { kind, may_start_late, failover_after, .. } = question;
             let frame = RequestFrame { kind, id, body: &question.body };
             let was_sent = AtomicBool::new(left.any());
             let asking = shared.ask_by_stream(to, frame, &question, &mut left, &was_sent);
@@ -87,7 +87,7 @@ impl InFlight {
                 let silence = shared.until_silent(to, id, failover_after?).await;
                 if !was_sent.load(Ordering::Relaxed) {
                     Some(CallError::Absent(silence))
-                } else if is_idempotent {
+                } else if may_start_late {
                     Some(CallError::Silent(silence))
                 } else {
                     // The server may still start the request, so the caller must not fail over.
