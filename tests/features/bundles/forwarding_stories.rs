@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use dkvs::ClientConfig;
 use dkvs_testkit::network::Link;
 use futures::join;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::helpers::redis_stage::{Redis, bundle_owners, give_inbox};
 use crate::helpers::stage::{LONG, Stage, layout, play_with};
@@ -14,7 +15,7 @@ const SCRIPT_TIME: Duration = Duration::from_millis(100);
 /// Longer than a front end forwards after the last sign of another one.
 const REST: Duration = Duration::from_secs(3);
 
-const POP: &str = "EVAL \"return redis.call('LPOP', 'jobs')\" 0";
+const POP: &str = "return redis.call('LPOP', 'jobs')";
 
 struct FrontEnds {
     writer: Redis,
@@ -26,8 +27,9 @@ struct FrontEnds {
     probe_count: usize,
 }
 
-/// Plays a story in which the front end of a server that is no owner has begun to forward.
-fn play_forwarding(story: impl AsyncFnOnce(&Stage, FrontEnds)) {
+/// Plays a story in which the front end of a server that is no owner has begun to forward. Scripts take
+/// `writer_time` at the writer.
+fn play_forwarding(writer_time: Duration, story: impl AsyncFnOnce(&Stage, FrontEnds)) {
     play_with(layout(3, "ABCD"), give_inbox, async |stage| {
         sleep(LONG).await;
         let client = stage.register_client();
@@ -35,8 +37,8 @@ fn play_forwarding(story: impl AsyncFnOnce(&Stage, FrontEnds)) {
         let owners = bundle_owners(&client, 16);
         let other = "ABCD".chars().find(|server| !owners.contains(*server)).unwrap();
         let mut front_ends = FrontEnds {
-            writer: open_bundle(stage, owners.chars().next().unwrap()).await,
-            origin: open_bundle(stage, other).await,
+            writer: open_bundle(stage, owners.chars().next().unwrap(), writer_time).await,
+            origin: open_bundle(stage, other, SCRIPT_TIME).await,
             owners,
             origin_at: other.to_ascii_lowercase(),
             probe_count: 0,
@@ -47,8 +49,11 @@ fn play_forwarding(story: impl AsyncFnOnce(&Stage, FrontEnds)) {
     });
 }
 
-async fn open_bundle(stage: &Stage, server: char) -> Redis {
-    let mut redis = Redis::with_inbox(stage, server, SCRIPT_TIME).await;
+async fn open_bundle(stage: &Stage, server: char, script_time: Duration) -> Redis {
+    select_bundle(Redis::with_inbox(stage, server, script_time).await).await
+}
+
+async fn select_bundle(mut redis: Redis) -> Redis {
     assert_eq!(redis.ask("SELECT 16").await, "+OK");
     redis
 }
@@ -63,37 +68,31 @@ impl FrontEnds {
             }
         };
         join!(self.origin.ask("EVAL \"return redis.call('INCR', 'contended')\" 0"), interfere);
-        assert!(self.is_forwarding().await);
     }
 
-    /// Whether the writer learns of a new script that the origin gets.
+    /// Runs a script at the origin. Returns its reply, and whether the writer has learned of the script.
+    async fn run(&self, script: &str) -> (String, bool) {
+        let mut client = select_bundle(self.origin.another()).await;
+        let loaded = client.ask(&format!("SCRIPT LOAD \"{script}\"")).await;
+        let sha = loaded.trim_start_matches("$40 ");
+        let reply = client.ask(&format!("EVALSHA {sha} 0")).await;
+        (reply, self.writer.another().ask(&format!("SCRIPT EXISTS {sha}")).await == "*1 :1")
+    }
+
     async fn is_forwarding(&mut self) -> bool {
         self.probe_count += 1;
-        let loaded = self.origin.ask(&format!("SCRIPT LOAD \"return {}\"", self.probe_count)).await;
-        let sha = loaded.trim_start_matches("$40 ");
-        assert_eq!(self.origin.ask(&format!("EVALSHA {sha} 0")).await, format!(":{}", self.probe_count));
-        self.writer.ask(&format!("SCRIPT EXISTS {sha}")).await == "*1 :1"
+        self.run(&format!("return {}", self.probe_count)).await.1
     }
 
-    /// Pops a job through the writer, whose server dies while the script runs. Its front end goes on without it.
-    /// The client `cut_off` then reaches no owner for the time of the `outage`.
-    async fn pop_and_kill(&mut self, stage: &Stage, cut_off: char, outage: Duration) -> String {
-        assert_eq!(self.writer.ask("RPUSH jobs a b c").await, ":3");
-        assert_eq!(self.origin.ask(POP).await, "$1 a");
-        let fail = async {
-            sleep(SCRIPT_TIME / 2).await;
-            stage.kill(self.owners.chars().next().unwrap());
-            stage.link(cut_off, &self.owners, Link::Cut);
-            sleep(outage).await;
-            stage.link(cut_off, &self.owners, Link::Whole);
-        };
-        join!(self.origin.ask(POP), fail).0
+    async fn jobs_left(&self) -> String {
+        sleep(LONG).await;
+        select_bundle(self.origin.another()).await.ask("LRANGE jobs 0 -1").await
     }
 }
 
 #[test]
 fn a_front_end_forwards_only_while_another_one_writes_too() {
-    play_forwarding(async |_, mut front_ends| {
+    play_forwarding(SCRIPT_TIME, async |_, mut front_ends| {
         for _ in 0..30 {
             front_ends.writer.ask("INCR n").await;
             assert!(front_ends.is_forwarding().await);
@@ -132,7 +131,7 @@ fn forwarded_commands_reply_as_they_do_at_their_own_front_end() {
         "DBSIZE",
         "KEYS *eceipt*",
     ];
-    play_forwarding(async |_, mut front_ends| {
+    play_forwarding(SCRIPT_TIME, async |_, mut front_ends| {
         let mut alone = front_ends.origin.another();
         alone.ask("SELECT 17").await;
         alone.ask("SET contended 1").await;
@@ -151,11 +150,11 @@ fn forwarded_commands_reply_as_they_do_at_their_own_front_end() {
 fn a_reply_that_the_writer_cannot_return_comes_from_the_origin_and_counts_once() {
     let deep = "local t = {n} for _ = 1, 30 do t = {t} end return t";
     let long = "return {n, string.rep('x', 300000)}";
-    play_forwarding(async |_, mut front_ends| {
+    play_forwarding(SCRIPT_TIME, async |_, mut front_ends| {
         for (body, number) in [(deep, ":1"), (long, ":2")] {
-            let mut client = front_ends.origin.another();
-            client.ask("SELECT 16").await;
-            let reply = client.ask(&format!("EVAL \"local n = redis.call('INCR', 'n') {body}\" 0")).await;
+            let (reply, was_forwarded) =
+                front_ends.run(&format!("local n = redis.call('INCR', 'n') {body}")).await;
+            assert!(was_forwarded);
             assert!(reply.split(' ').any(|line| line == number), "{reply:.200}");
             sleep(REST).await;
             front_ends.contend().await;
@@ -166,18 +165,49 @@ fn a_reply_that_the_writer_cannot_return_comes_from_the_origin_and_counts_once()
 
 #[test]
 fn a_pop_whose_answer_is_lost_gets_its_job_from_the_receipt() {
-    play_forwarding(async |stage, mut front_ends| {
-        assert_eq!(front_ends.pop_and_kill(stage, front_ends.origin_at, 3 * REST).await, "$1 b");
-        assert_eq!(front_ends.origin.ask("LRANGE jobs 0 -1").await, "*1 $1 c");
+    play_forwarding(SCRIPT_TIME, async |stage, mut front_ends| {
+        assert_eq!(front_ends.origin.ask("RPUSH jobs a b").await, ":2");
+        front_ends.writer.ask(&format!("SCRIPT LOAD \"{POP}\"")).await;
+        // The writer's front end goes on without its server, and commits while the origin reaches no owner.
+        let fail = async {
+            sleep(SCRIPT_TIME * 3 / 2).await;
+            stage.kill(front_ends.owners.chars().next().unwrap());
+            stage.link(front_ends.origin_at, &front_ends.owners, Link::Cut);
+            sleep(REST).await;
+            stage.link(front_ends.origin_at, &front_ends.owners, Link::Whole);
+        };
+        assert_eq!(join!(front_ends.run(POP), fail).0.0, "$1 a");
+        assert_eq!(front_ends.jobs_left().await, "*1 $1 b");
     });
 }
 
 #[test]
-fn a_pop_that_its_origin_has_run_again_does_not_also_run_at_a_late_writer() {
-    play_forwarding(async |stage, mut front_ends| {
-        let writer_at = front_ends.owners.to_lowercase().chars().next().unwrap();
-        assert_eq!(front_ends.pop_and_kill(stage, writer_at, REST / 2).await, "$1 b");
+fn a_pop_that_its_origin_has_run_again_does_not_also_run_at_a_slow_writer() {
+    play_forwarding(REST, async |_, mut front_ends| {
+        assert_eq!(front_ends.writer.ask("RPUSH jobs a b").await, ":2");
+        front_ends.writer.ask(&format!("SCRIPT LOAD \"{POP}\"")).await;
+        front_ends.contend().await;
+        assert_eq!(front_ends.run(POP).await.0, "$1 a");
+        assert_eq!(front_ends.jobs_left().await, "*1 $1 b");
+    });
+}
+
+#[test]
+fn an_emptied_bundle_keeps_no_receipt() {
+    play_forwarding(SCRIPT_TIME, async |stage, front_ends| {
+        assert_eq!(front_ends.run("return redis.call('DEL', 'contended')").await, (":1".into(), true));
         sleep(LONG).await;
-        assert_eq!(front_ends.origin.ask("LRANGE jobs 0 -1").await, "*1 $1 c");
+        assert_eq!(stage.register_client().driver().bundle(16).open().await.unwrap().slot.value, None);
+    });
+}
+
+#[test]
+fn a_forwarded_command_waits_only_once_for_a_dead_writer() {
+    play_forwarding(SCRIPT_TIME, async |stage, mut front_ends| {
+        assert!(front_ends.is_forwarding().await);
+        stage.kill(front_ends.owners.chars().next().unwrap());
+        let began = Instant::now();
+        assert_eq!(front_ends.origin.ask("INCR n").await, ":1");
+        assert!(began.elapsed() < ClientConfig::default().silence_max * 3 / 2, "{:?}", began.elapsed());
     });
 }

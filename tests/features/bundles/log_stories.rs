@@ -1,21 +1,26 @@
 //! All readers of a bundle see the keys in its log, and the log ends when nobody writes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::Client;
+use dkvs::{Client, ClientConfig};
 use dkvs_commands::transaction::{KeyRecord, key_order};
 use dkvs_driver::register::pages::download::Download;
 use dkvs_proto::page::Descriptor;
-use tokio::time::sleep;
+use dkvs_testkit::network::Link;
+use futures::join;
+use tokio::time::{Instant, sleep};
 
 use crate::helpers::redis_stage::Redis;
-use crate::helpers::register_stage::play;
+use crate::helpers::register_stage::{play, wall_ms};
 use crate::helpers::stage::layout;
 
 /// Enough time for two purges in the background.
 const REST: Duration = Duration::from_secs(11);
 
 const KEYS: usize = 900;
+
+const SCRIPT_TIME: Duration = Duration::from_millis(200);
 
 async fn open_bundle(client: &Client) -> Redis {
     let mut redis = Redis::start(client).await;
@@ -92,5 +97,39 @@ fn a_bundle_whose_keys_are_all_deleted_leaves_no_log() {
         for_keys(&mut redis, 0, 1, "'DEL', i .. ':1'").await;
         sleep(REST).await;
         assert_eq!(client.driver().bundle(16).open().await.unwrap().slot.value, None);
+    });
+}
+
+#[test]
+fn a_script_runs_while_the_commit_before_it_is_in_flight_and_again_if_that_is_refused() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let mut first = Redis::with_work_time(&client, SCRIPT_TIME).await;
+        let mut second = first.another();
+        let rival = stage.client_at('a', ClientConfig::default());
+        rival.driver().set_wall_clock(Arc::new(wall_ms));
+        let mut rival = open_bundle(&rival).await;
+        for redis in [&mut first, &mut second] {
+            assert_eq!(redis.ask("SELECT 16").await, "+OK");
+            redis.ask("INCR n").await;
+        }
+        for server in "ABC".chars() {
+            stage.link(server, "ABC", Link::Slow(SCRIPT_TIME / 4));
+        }
+        let increment = async |redis: &mut Redis, delay| {
+            sleep(delay).await;
+            (redis.ask("EVAL \"return redis.call('INCR', 'n')\" 0").await, Instant::now())
+        };
+        let (one, other) =
+            join!(increment(&mut first, Duration::ZERO), increment(&mut second, SCRIPT_TIME / 2));
+        assert_eq!([one.0, other.0], [":3", ":4"]);
+        assert!(other.1 - one.1 < SCRIPT_TIME * 5 / 4, "{:?}", other.1 - one.1);
+
+        let interfere = async {
+            sleep(SCRIPT_TIME / 4).await;
+            rival.ask("INCRBY n 10").await
+        };
+        let (one, other, _) =
+            join!(increment(&mut first, Duration::ZERO), increment(&mut second, SCRIPT_TIME / 2), interfere);
+        assert_eq!([one.0, other.0], [":15", ":16"]);
     });
 }

@@ -1,4 +1,4 @@
-//! The origin's own steps on its receipt: it creates the receipt, and learns from it what has become of a lost batch.
+//! The origin's own steps on its receipt: it creates and deletes the receipt, and learns from it what has become of a lost batch.
 
 use std::sync::Arc;
 
@@ -20,18 +20,32 @@ use crate::{RETRY_PAUSE, Transactions};
 
 const NO_RECEIPT: Failure = Failure::fixed("the bundle no longer has its receipt");
 
-/// Keeps a batch from running. It replies with the batch's results if it comes too late, and else with an empty string.
-struct Fence {
-    batch: BatchId,
-    /// Whether it creates a missing receipt. That is wrong for a lost batch, whose results may have been in it.
-    creates: bool,
+/// A step on this front end's receipt. Each keeps all batches so far from running.
+enum Fence {
+    /// Creates or renews the receipt.
+    Create(BatchId),
+    /// Replies with the results of a lost batch, which are empty if it has not run. It must not create a missing receipt,
+    /// because the results may have been in it.
+    Learn(BatchId),
+    Delete {
+        origin: u64,
+    },
 }
 
 impl Transactions {
     /// Creates or renews this front end's receipt. Returns whether that has succeeded.
     pub(super) async fn create_receipt(&self, bundle: &RegisterName) -> bool {
-        let fence = Fence { batch: self.routes.next_id(bundle.db), creates: true };
+        let fence = Fence::Create(self.routes.next_id(bundle.db));
         self.run_fence(bundle, fence).await.inspect(|_| self.routes.note_receipt(bundle.db)).is_ok()
+    }
+
+    /// Deletes the receipts in the bundles for which this front end no longer forwards. Each deletion waits in its
+    /// bundle's queue, so no batch is under way then. After a failure, the receipt expires.
+    pub(crate) fn delete_unused_receipts(self: &Arc<Self>) {
+        for db in self.routes.take_unused() {
+            let fence = Fence::Delete { origin: self.routes.origin };
+            tokio::spawn(self.run_job(RegisterName::of_bundle(db), Job::Procedure(Arc::new(fence))));
+        }
     }
 
     /// Answers those of the first `count` transactions that have run in the lost `batch`. The others stay in the queue,
@@ -40,7 +54,7 @@ impl Transactions {
         let mut indices = Vec::from_iter(0..count);
         let since = Instant::now();
         while !indices.is_empty() {
-            let failure = match self.run_fence(&queue.name, Fence { batch, creates: false }).await {
+            let failure = match self.run_fence(&queue.name, Fence::Learn(batch)).await {
                 Ok(results) if results.is_empty() => return,
                 Ok(results) => match decode_results(&results, queue, indices.iter().copied()) {
                     Some(outcomes) => return self.answer(queue, outcomes),
@@ -100,15 +114,17 @@ impl Procedure for Fence {
     }
 
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
-        let BatchId { origin, number } = self.batch;
-        let results = match copy.receipt(origin)? {
-            Some(receipt) if receipt.number == number => receipt.results,
-            None if !self.creates => return Err(NO_RECEIPT),
-            Some(_) | None => {
-                copy.set_receipt(origin, &Receipt { number, results: Bytes::new() })?;
-                Bytes::new()
+        let mut results = Bytes::new();
+        match *self {
+            Self::Create(BatchId { origin, number }) | Self::Learn(BatchId { origin, number }) => {
+                match copy.receipt(origin)? {
+                    Some(receipt) if receipt.number == number => results = receipt.results,
+                    None if matches!(self, Self::Learn(_)) => return Err(NO_RECEIPT),
+                    Some(_) | None => copy.set_receipt(origin, &Receipt { number, results: Bytes::new() })?,
+                }
             }
-        };
+            Self::Delete { origin } => copy.delete_receipt(origin)?,
+        }
         // A fence can be repeated, so it does not wait for an undecided commit as a write would.
         Ok(Returned {
             answer: Ok(Reply::Bulk(results)),

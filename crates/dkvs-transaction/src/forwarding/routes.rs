@@ -22,7 +22,7 @@ const RECEIPT_AGE_MAX: Duration = Duration::from_millis(RECEIPT_MS / 10);
 
 /// The routes of all bundles at one front end.
 pub(crate) struct Routes {
-    origin: u64,
+    pub(super) origin: u64,
     by_db: Mutex<BTreeMap<u8, Route>>,
 }
 
@@ -30,6 +30,8 @@ pub(crate) struct Routes {
 struct Route {
     /// The last batch's number.
     number: u64,
+    /// Whether the bundle may have a receipt of this front end.
+    is_used: bool,
     /// When this front end has last written its receipt.
     receipt_at: Option<Instant>,
     contended_at: Option<Instant>,
@@ -76,6 +78,7 @@ impl Routes {
     pub(super) fn next_id(&self, db: u8) -> BatchId {
         self.with(db, |route| {
             route.number += 1;
+            route.is_used = true;
             BatchId { origin: self.origin, number: route.number }
         })
     }
@@ -96,6 +99,18 @@ impl Routes {
             route.failed_at = Some(Instant::now());
             route.receipt_at = None;
         });
+    }
+
+    /// The bundles whose spell has ended since the last call. Their receipts count as gone.
+    pub(super) fn take_unused(&self) -> Vec<u8> {
+        let mut unused = Vec::new();
+        for (db, route) in &mut *lock(&self.by_db) {
+            if !is_within(route.contended_at, SPELL) && std::mem::take(&mut route.is_used) {
+                route.receipt_at = None;
+                unused.push(*db);
+            }
+        }
+        unused
     }
 
     fn with<A>(&self, db: u8, work: impl FnOnce(&mut Route) -> A) -> A {

@@ -94,6 +94,7 @@ impl Transactions {
         let mut purges = BTreeMap::<u8, AbortHandle>::new();
         loop {
             sleep(BACKGROUND_PAUSE).await;
+            self.delete_unused_receipts();
             while tasks.try_join_next().is_some() {}
             purges.retain(|_, purge| !purge.is_finished());
             for db in self.bundles_to_purge().await {

@@ -43,6 +43,11 @@ impl WorkingCopy<'_> {
         record.value.bytes = [TAG, &receipt.results].concat().into();
         self.write(&name, Some(record))
     }
+
+    /// Deletes the receipt of the front end `origin`, if it has one.
+    pub fn delete_receipt(&mut self, origin: u64) -> Result<(), CommandError> {
+        if self.receipt(origin)?.is_some() { self.write(&name_of(origin), None) } else { Ok(()) }
+    }
 }
 
 fn name_of(origin: u64) -> Bytes {
