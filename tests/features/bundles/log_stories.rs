@@ -124,12 +124,10 @@ fn a_script_runs_while_the_commit_before_it_is_in_flight_and_again_if_that_is_re
         assert_eq!([one.0, other.0], [":3", ":4"]);
         assert!(other.1 - one.1 < SCRIPT_TIME * 5 / 4, "{:?}", other.1 - one.1);
 
-        let interfere = async {
-            sleep(SCRIPT_TIME / 4).await;
-            rival.ask("INCRBY n 10").await
-        };
-        let (one, other, _) =
-            join!(increment(&mut first, Duration::ZERO), increment(&mut second, SCRIPT_TIME / 2), interfere);
+        // This outdates the guess on which the next script runs.
+        assert_eq!(rival.ask("INCRBY n 10").await, ":14");
+        let (one, other) =
+            join!(increment(&mut first, Duration::ZERO), increment(&mut second, SCRIPT_TIME / 2));
         assert_eq!([one.0, other.0], [":15", ":16"]);
     });
 }
