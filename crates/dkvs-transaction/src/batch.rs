@@ -22,6 +22,7 @@ use dkvs_commands::{CommandError, Slot};
 use dkvs_driver::register::RegisterSnapshot;
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::Descriptor;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::failure::{Failure, FailureKind};
@@ -86,6 +87,13 @@ pub(crate) struct Ran {
     /// The keyspace events, and the reads and writes of keys that clients cache, to
     /// [announce](crate::hooks::Hooks::announce) once the batch is committed.
     pub(crate) notes: Vec<Note>,
+}
+
+/// A batch that has begun before its step.
+pub(crate) struct Ahead {
+    pub(crate) batch: Arc<Batch>,
+    /// `None` after a page miss or a limit, which only a step can handle.
+    pub(crate) ran: JoinHandle<Option<Ran>>,
 }
 
 impl Batch {

@@ -1,6 +1,7 @@
 //! The bytes of forwarded transactions and of their results. Receipts store the latter, but only the process that has
 //! asked for them ever reads them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,7 @@ use bytes::Bytes;
 use dkvs_proto::{codec, wire};
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::{Applied, Done, Job, Outcome, Procedure, Results, Transaction, Watched};
-use crate::queue::Queue;
+use crate::jobs::{Applied, Done, Job, Outcome, Procedure, QueuedTransaction, Results, Transaction, Watched};
 
 #[derive(Serialize, Deserialize)]
 struct EncodedTransaction {
@@ -70,11 +70,11 @@ pub(super) fn join_results(results: Vec<Bytes>) -> Bytes {
 /// results are malformed.
 pub(super) fn decode_results(
     bytes: &[u8],
-    queue: &Queue<'_>,
+    queue: &VecDeque<QueuedTransaction>,
     indices: impl IntoIterator<Item = usize>,
 ) -> Option<Vec<Outcome>> {
     let all: Vec<Encoded> = codec::decode(bytes).ok()?;
-    let wanted = indices.into_iter().map_while(|index| all.get(index)).zip(&queue.waiting);
+    let wanted = indices.into_iter().map_while(|index| all.get(index)).zip(queue);
     let decode = |(Encoded(bytes), transaction): (&Encoded, &Transaction)| {
         let EncodedResults { results, replies_len, run_times } = codec::decode(bytes).ok()?;
         for (procedure, time) in transaction.procedures().zip(run_times) {

@@ -56,7 +56,7 @@ impl Transactions {
         while !indices.is_empty() {
             let failure = match self.run_fence(&queue.name, Fence::Learn(batch)).await {
                 Ok(results) if results.is_empty() => return,
-                Ok(results) => match decode_results(&results, queue, indices.iter().copied()) {
+                Ok(results) => match decode_results(&results, &queue.waiting, indices.iter().copied()) {
                     Some(outcomes) => return self.answer(queue, outcomes),
                     None => NO_RECEIPT,
                 },

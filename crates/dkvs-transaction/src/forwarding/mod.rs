@@ -85,7 +85,7 @@ impl Transactions {
         let id = batch.id;
         let outcome = self.send(writer, batch, queue).await;
         if let ForwardOutcome::Ran { results, is_shared } = &outcome
-            && let Some(outcomes) = decode_results(results, queue, 0..count)
+            && let Some(outcomes) = decode_results(results, &queue.waiting, 0..count)
         {
             self.routes.note_success(db, *is_shared);
             self.answer(queue, outcomes);

@@ -14,17 +14,10 @@ use dkvs_proto::message::front_end::BatchId;
 use super::LEN_MAX;
 use super::encoding::{encode_results, join_results};
 use crate::failure::Failure;
-use crate::jobs::{Applied, Done, Outcome, Results, Transaction};
+use crate::jobs::{Applied, BatchMember, Done, Outcome, Results, Transaction};
 
 /// No client gets this error, because the origin then runs the transaction itself.
 const LEFT_TO_ORIGIN: Failure = Failure::fixed("ERR the forwarded transaction has not run");
-
-/// A transaction's place in a forwarded batch.
-#[derive(Clone, Copy)]
-pub(crate) struct BatchMember {
-    pub(super) batch: BatchId,
-    pub(super) index: usize,
-}
 
 /// The forwarded batches in one attempt.
 #[derive(Default)]

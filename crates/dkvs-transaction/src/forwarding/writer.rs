@@ -6,10 +6,10 @@ use dkvs_core::keyspace::RegisterName;
 use dkvs_proto::message::front_end::{ForwardOutcome, ForwardedBatch};
 
 use super::encoding::decode_transaction;
-use super::receipts::{BatchMember, encoded_in};
+use super::receipts::encoded_in;
 use crate::Transactions;
 use crate::failure::Failure;
-use crate::jobs::{Procedure, Transaction};
+use crate::jobs::{BatchMember, Procedure, Transaction};
 
 impl Transactions {
     /// Runs as many transactions of a batch as fit one step. `decode_procedure` undoes [`Procedure::encode`], and fails

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{BlockingPop, Class, Command, Reply, StreamRead};
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_proto::message::front_end::Published;
+use dkvs_proto::message::front_end::{BatchId, Published};
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,6 @@ use tokio::sync::oneshot;
 use self::calls::ScriptCalls;
 use self::streams::read_copy;
 use crate::failure::Failure;
-use crate::forwarding::receipts::BatchMember;
 use crate::reply_budget::{Charged, values_len_max};
 use crate::tracked::Tracked;
 
@@ -39,6 +38,13 @@ pub(crate) struct Transaction {
     pub(crate) tracked: Option<Box<dyn Tracked>>,
     /// Set if another front end has [forwarded](crate::forwarding) the transaction.
     pub(crate) forwarded: Option<BatchMember>,
+}
+
+/// A transaction's place in a forwarded batch.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchMember {
+    pub(crate) batch: BatchId,
+    pub(crate) index: usize,
 }
 
 /// A transaction that waits in the queue of its register.

@@ -17,10 +17,10 @@ use dkvs_core::keyspace::RegisterName;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use crate::batch::Ahead;
 use crate::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
 use crate::lock;
 use crate::long_step::TICK;
-use crate::step::ahead::Ahead;
 
 /// The most ticks of the event loop for which a queue gathers transactions between two steps.
 const GATHERING_TICKS_MAX: usize = 8;

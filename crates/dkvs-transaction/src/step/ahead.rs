@@ -12,19 +12,11 @@ use std::sync::Arc;
 use dkvs_commands::Slot;
 use dkvs_driver::register::RegisterSnapshot;
 use dkvs_proto::page::{Descriptor, PageId};
-use tokio::task::JoinHandle;
 
 use super::Step;
-use crate::batch::{Batch, Ran};
+use crate::batch::{Ahead, Batch, Ran};
 use crate::jobs::StepSize;
 use crate::queue::Queue;
-
-/// A batch that has begun before its step.
-pub(crate) struct Ahead {
-    batch: Arc<Batch>,
-    /// `None` after a page miss or a limit, which only a step can handle.
-    ran: JoinHandle<Option<Ran>>,
-}
 
 impl Step<'_> {
     /// Starts the transactions that wait behind `batch` on its result, if that is likely to be committed.

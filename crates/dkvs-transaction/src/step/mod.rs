@@ -12,7 +12,7 @@
 //! | a page miss | the attempt, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
 //! | an unknown outcome | the same commit, which is applied once | [`undecided`] | nobody waits for it |
 
-pub(crate) mod ahead;
+mod ahead;
 mod commit;
 pub(crate) mod forecasts;
 pub(crate) mod repeat;
