@@ -53,7 +53,7 @@ pub enum CallError {
     #[error("the endpoint is closed")]
     Closed,
     /// The server was silent for [`CallOptions::silence`]. The request may have started, and may then still take
-    /// effect. It will not start from now on, unless it is idempotent and the call had
+    /// effect. It will not start from now on, unless it is idempotent or [fenced](Calling::fenced), and the call had
     /// [failover](Calling::with_failover).
     #[error("it was silent for {} ms", .0.as_millis())]
     Silent(Duration),
