@@ -286,3 +286,24 @@ fn a_commit_may_log_more_keys_than_a_page_has_entries() {
     assert!(log_len(&database) > 0);
     assert_eq!(database.ask("job:69999", "GET"), Reply::Bulk("v".into()));
 }
+
+#[test]
+fn a_bulk_load_is_not_logged() {
+    let mut database = with_lap(8 << 20);
+    let set = format!("SET {}", "v".repeat(1_000));
+    database.fill(1_000, &set);
+    assert_eq!(log_len(&database), 0);
+    database.fill(1_000, &set);
+    assert!(log_len(&database) > 1_000_000);
+}
+
+#[test]
+fn a_commit_that_fetches_leaves_of_a_sparse_bundle_writes_them_at_once() {
+    let mut database = Database::default();
+    database.fill(1_000, "SET old");
+    database.owner.limits.lap_len = 8 << 20;
+    let huge = Descriptor { flat_len: 1 << 30, ..descriptor(&database).unwrap() };
+    database.owner.value.as_mut().unwrap().bytes = huge.encode();
+    database.ask("job:7", "SET new");
+    assert_eq!(log_len(&database), 0);
+}

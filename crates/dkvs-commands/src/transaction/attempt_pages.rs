@@ -131,6 +131,11 @@ impl AttemptPages {
         self.work_left.get().is_none()
     }
 
+    /// Whether an earlier attempt has missed pages in the cache.
+    pub(super) fn has_fetched(&self) -> bool {
+        self.fetched.len > 0
+    }
+
     pub(super) fn source(&self) -> &dyn AttemptSource {
         match &self.long_attempt {
             Some(long_attempt) => long_attempt,

@@ -47,6 +47,8 @@ struct Bound<'a> {
     position: usize,
     /// The entry there, if the search has read it.
     entry: Option<&'a [u8]>,
+    /// The key of the entry there, unless the search has passed all entries.
+    key: Option<u64>,
 }
 
 impl Branch {
@@ -118,9 +120,8 @@ impl<'a> Tree<'a> {
     /// Like [`seek`](Self::seek). Also returns the entry there, if it has this very key.
     pub(crate) fn find(&self, positions: &Range<usize>, key: u64) -> (usize, Option<&[u8]>) {
         match self.bound(positions, key).filter(|bound| bound.position < positions.end) {
-            Some(Bound { position, entry: Some(entry) }) if key_of(entry) == key => (position, Some(entry)),
-            Some(Bound { position, entry: None }) if self.key(position) == Some(key) => {
-                (position, Some(self.entry(position)))
+            Some(Bound { position, entry, key: found }) if found == Some(key) => {
+                (position, Some(entry.unwrap_or_else(|| self.entry(position))))
             }
             Some(Bound { position, .. }) => (position, None),
             None => (positions.end, None),
@@ -219,19 +220,28 @@ impl<'a> Tree<'a> {
         let is_passed = |branch: &Branch| is_before(branch.positions.start, branch.child.key);
         let mut node = self.top()?;
         let mut start = 0;
+        let mut key_after_node = None;
         while let Some(branch) = node.last_branch(start, is_passed) {
             start = branch.positions.start;
+            key_after_node = node.page.entry(branch.index + 1).map(key_of).or(key_after_node);
             if branch.is_long_entry() {
-                let position = if is_passed(&branch) { start + 1 } else { start };
-                return Some(Bound { position: position.clamp(positions.start, positions.end), entry: None });
+                let (position, key) = if is_passed(&branch) {
+                    (start + 1, key_after_node)
+                } else {
+                    (start, Some(branch.child.key))
+                };
+                return Some(Bound {
+                    position: position.clamp(positions.start, positions.end),
+                    entry: None,
+                    key,
+                });
             }
             node = self.child(node, &branch)?;
         }
         let index = node.page.partition_point(|index, key| is_before(start + index, key));
-        Some(Bound {
-            position: (start + index).clamp(positions.start, positions.end),
-            entry: node.page.entry(index),
-        })
+        let entry = node.page.entry(index);
+        let position = (start + index).clamp(positions.start, positions.end);
+        Some(Bound { position, entry, key: entry.map(key_of).or(key_after_node) })
     }
 
     fn collect<'n>(&self, node: &'n Node, start: usize, wanted: &Range<usize>, into: &mut Vec<&'n [u8]>) {

@@ -13,6 +13,8 @@
 //! | whose stale entry on a timeline a purge has met | the next purge would meet it again |
 //! | that the commit's own slice passes | it would not be pending anyway |
 //! | of a commit that exceeds a lap, or finds a long log with a large debt | the log must not grow without bound |
+//! | of a bulk load | it will not be written again soon, so the log would only add a copy |
+//! | of a commit that has fetched pages of a *sparse* bundle | the cursor would fetch its leaf again, and copy that for it alone |
 
 use std::mem::take;
 
@@ -26,7 +28,8 @@ use crate::collections::bundle::log::head::{append, make_head};
 use crate::collections::bundle::log::record::{Header, LAP, change_len_max, encode_change, encode_mark};
 use crate::collections::bundle::log::{LAP_MS, Log, PendingKey};
 use crate::error::CommandError;
-use crate::tree::{FILL_MAX, PageLimits};
+use crate::transaction::AttemptPages;
+use crate::tree::FILL_MAX;
 
 /// The least debt for which a commit writes a slice. Each slice also copies a path of the directory.
 const SLICE_MIN: u64 = LAP / 256;
@@ -54,9 +57,20 @@ const LAPS_PER_BUNDLE: usize = 4;
 /// The lap of a small bundle, which takes [`LAP_MS`] at most. A longer one may take longer in proportion.
 const SHORT_LAP_LEN: usize = 8 << 20;
 
+/// A bundle of more laps than this is *sparse*: few keys of a lap share a leaf, so the log helps only keys that are
+/// written again and again.
+const DENSE_LAPS_MAX: usize = 16;
+
+/// A commit that adds more bytes to its bundle is a bulk load.
+const BULK_LEN: usize = 512 << 10;
+
 /// How an attempt logs and checkpoints.
 pub(super) struct Pace {
     lap_len: usize,
+    /// The bytes of the bundle before the attempt.
+    bundle_len: usize,
+    /// Whether the attempt has fetched pages of a sparse bundle.
+    is_cold: bool,
     /// The keys of one step.
     step_count: usize,
     /// Whether a purge has asked to pay the debt.
@@ -64,9 +78,12 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(limits: PageLimits, bundle_len: usize) -> Self {
+    pub(super) fn new(pages: &AttemptPages, bundle_len: usize) -> Self {
+        let limits = pages.limits;
         let lap_len = limits.lap_len.min(SHORT_LAP_LEN.max(bundle_len / LAPS_PER_BUNDLE));
-        Self { lap_len, step_count: limits.entries_max, is_asked: false }
+        let is_sparse = bundle_len > DENSE_LAPS_MAX * lap_len.max(SHORT_LAP_LEN);
+        let is_cold = is_sparse && pages.has_fetched();
+        Self { lap_len, bundle_len, is_cold, step_count: limits.entries_max, is_asked: false }
     }
 
     /// The debt of the time between two commits.
@@ -156,7 +173,8 @@ impl WorkingCopy<'_> {
         // The debt of a pause is no reason to bypass a short log.
         let is_long = |log: &Log| log.len() > self.pace.lap_len;
         let is_behind = last.debt > DEBT_MAX && self.contents.log.as_ref().is_some_and(is_long);
-        if len <= self.pace.lap_len && !is_behind {
+        let is_bulk = self.totals.len > self.pace.bundle_len + BULK_LEN;
+        if len <= self.pace.lap_len && !(is_behind || is_bulk || self.pace.is_cold) {
             return len;
         }
         self.contents.touched.values_mut().for_each(|key| key.must_move = key.is_dirty());
@@ -180,7 +198,7 @@ impl WorkingCopy<'_> {
 
     /// Pays as much of the debt as a commit should take, and moves the cursor so far.
     fn write_slice(&mut self, header: &mut Header) -> Result<(), CommandError> {
-        let Pace { lap_len, step_count, is_asked } = self.pace;
+        let Pace { lap_len, step_count, is_asked, .. } = self.pace;
         let mut count_left = if is_asked {
             PURGE_STEPS * step_count
         } else if lap_len == 0 || header.debt < SLICE_MIN {

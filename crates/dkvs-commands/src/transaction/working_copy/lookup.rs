@@ -8,7 +8,7 @@ use dkvs_proto::page::{Child, Descriptor};
 
 use super::{Contents, Source, TouchedKey, WorkingCopy};
 use crate::collections::bundle::directory::{self, Directory};
-use crate::collections::bundle::entry::KeyRecord;
+use crate::collections::bundle::entry::{KeyRecord, order};
 use crate::collections::bundle::log::{Log, PendingKey};
 use crate::error::CommandError;
 use crate::events::Event;
@@ -75,10 +75,12 @@ impl WorkingCopy<'_> {
     pub(super) fn write_directory(&mut self) -> Result<(), CommandError> {
         let Contents { root, log, marked, touched } = &mut self.contents;
         let dirty = touched.iter().filter(|(_, key)| key.is_dirty());
-        let keys = Vec::from_iter(dirty.clone().map(|(name, key)| (name, key.record.as_ref())));
+        let mut keys = Vec::from_iter(dirty.clone().map(|(name, key)| (name, key.record.as_ref())));
         if !self.is_bundle || keys.is_empty() {
             return Ok(());
         }
+        // In this order, each descent finds most of its path in the CPU's cache.
+        keys.sort_by_cached_key(|(name, _)| order(name));
         if let Some(root) = self.tree.attempt(*root, |pager| directory::write(*root, &keys, pager))? {
             // Only the first contents of a transaction are kept for a rollback.
             let mut marked =
