@@ -302,7 +302,7 @@ fn a_commit_that_fetches_leaves_of_a_sparse_bundle_writes_them_at_once() {
     let mut database = Database::default();
     database.fill(1_000, "SET old");
     database.owner.limits.lap_len = 8 << 20;
-    let huge = Descriptor { flat_len: 1 << 30, ..descriptor(&database).unwrap() };
+    let huge = Descriptor::for_bundle(descriptor(&database).unwrap().root, 5_000_000);
     database.owner.value.as_mut().unwrap().bytes = huge.encode();
     database.ask("job:7", "SET new");
     assert_eq!(log_len(&database), 0);

@@ -21,7 +21,7 @@ use std::mem::take;
 use bytes::Bytes;
 use dkvs_proto::page::{Child, Descriptor};
 
-use super::{Contents, Source, TouchedKey, WorkingCopy};
+use super::{Contents, Source, Totals, TouchedKey, WorkingCopy};
 use crate::collections::bundle::directory;
 use crate::collections::bundle::entry::order;
 use crate::collections::bundle::log::head::{append, make_head};
@@ -57,9 +57,9 @@ const LAPS_PER_BUNDLE: usize = 4;
 /// The lap of a small bundle, which takes [`LAP_MS`] at most. A longer one may take longer in proportion.
 const SHORT_LAP_LEN: usize = 8 << 20;
 
-/// A bundle of more laps than this is *sparse*: few keys of a lap share a leaf, so the log helps only keys that are
-/// written again and again.
-const DENSE_LAPS_MAX: usize = 16;
+/// A bundle with more keys is *sparse*: few keys of a lap share a leaf, so the log helps only keys that are written again
+/// and again.
+const DENSE_KEYS_MAX: u64 = 1 << 22;
 
 /// A commit that adds more bytes to its bundle is a bulk load.
 const BULK_LEN: usize = 512 << 10;
@@ -78,11 +78,11 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(pages: &AttemptPages, bundle_len: usize) -> Self {
+    pub(super) fn new(pages: &AttemptPages, totals: Totals) -> Self {
+        let bundle_len = totals.len;
         let limits = pages.limits;
         let lap_len = limits.lap_len.min(SHORT_LAP_LEN.max(bundle_len / LAPS_PER_BUNDLE));
-        let is_sparse = bundle_len > DENSE_LAPS_MAX * lap_len.max(SHORT_LAP_LEN);
-        let is_cold = is_sparse && pages.has_fetched();
+        let is_cold = totals.key_count > DENSE_KEYS_MAX && pages.has_fetched();
         Self { lap_len, bundle_len, is_cold, step_count: limits.entries_max, is_asked: false }
     }
 

@@ -209,7 +209,7 @@ impl<'a> WorkingCopy<'a> {
             tree: TreeTransaction::on(pages, is_bundle),
             contents: Contents { root, ..Contents::default() },
             log_fault: None,
-            pace: Pace::new(pages, totals.len),
+            pace: Pace::new(pages, totals),
             totals,
             transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },
