@@ -48,6 +48,8 @@ mod operations {
 
 mod redis_import {
     mod check_tier2;
+    mod follow_tier2;
+    mod moves_tier2;
     mod settings_tier2;
     pub(crate) mod tier2;
 }

@@ -21,7 +21,7 @@ pub enum Error {
     NotChanged(String),
     /// A backup or an export is malformed, corrupt or truncated.
     BadFile(String),
-    /// The source Redis is unreachable, or has replied unexpectedly.
+    /// A Redis is unreachable, or has replied unexpectedly.
     Redis(String),
     /// A request has failed.
     Cluster(dkvs::Error),
@@ -29,6 +29,8 @@ pub enum Error {
     Registers(dkvs::Error),
     /// A cluster error, with a message that tells the user what to do next.
     Explained { error: Box<dkvs::Error>, message: String },
+    /// A change of some keys of a bundle has failed.
+    Patch { reason: String, is_transient: bool },
     /// A restore has failed after changing at least `changed` keys.
     PartlyRestored { cause: Box<Error>, changed: u64 },
     /// This release cannot decode the register with this key.
@@ -122,7 +124,7 @@ impl From<String> for InputError {
 }
 
 /// Appends to the reason why an import has stopped how many keys it has imported, and how to resume.
-pub(crate) fn with_progress(reason: &str, keys: u64) -> String {
+fn with_progress(reason: &str, keys: u64) -> String {
     format!("{reason}; {} imported. Run the same command again to go on", keys_were(keys))
 }
 

@@ -1,4 +1,4 @@
-//! Moves all data of a DKVS cluster: export and backup, import from a file or from Redis, and restore.
+//! Moves all data of a DKVS cluster: backup and restore, and export and import, with a file or with Redis.
 //!
 //! This crate serves `dkvs-cli` only. It does not know the command line: the caller opens the cluster, passes plain
 //! options, prompts the user, and prints the result. This crate prints only notes and progress, to stderr, through
@@ -9,7 +9,7 @@
 //!   backup    the same, with gzip and a checksum
 //!   verify    file ──> lines ──> a summary
 //!   import    file ──> lines ──> a get, then puts of the values that are missing
-//!   redis     Redis ──> a get, then a put if the value differs
+//!   redis     Redis ──> a new bundle, then patches of the keys that change; or bundle ──> commands ──> Redis
 //!   restore   file and listing, merged ──> a get, then puts or a delete if the key differs
 //! ```
 //!
@@ -51,7 +51,7 @@ pub use self::{
     format::{Input, name_json},
     import::import,
     numbers::old_numbers,
-    redis::{RedisServer, RedisUrl, TlsFiles, check_redis, import_redis},
+    redis::{ImportOptions, RedisServer, RedisUrl, TlsFiles, check_redis, export_redis, import_redis},
     restore::{Pass, Restore, Selection},
     verify::verify,
 };

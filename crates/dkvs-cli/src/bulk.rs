@@ -7,7 +7,8 @@ use std::time::Instant;
 use dkvs::{Bytes, Client, Role, Scope, ServerName};
 use dkvs_bulk::terminal::{note, until_ctrl_c};
 use dkvs_bulk::{
-    Backup, Export, Input, Pass, RedisServer, RedisUrl, Restore, Selection, TlsFiles, local_time_ms,
+    Backup, Export, ImportOptions, Input, Pass, RedisServer, RedisUrl, Restore, Selection, TlsFiles,
+    local_time_ms,
 };
 use rustyline::error::ReadlineError;
 use rustyline::{Behavior, Config, DefaultEditor};
@@ -15,7 +16,7 @@ use serde::Serialize;
 
 use crate::args::Common;
 use crate::args::backup::RestoreOp;
-use crate::args::bulk::{BulkOp, Source};
+use crate::args::bulk::{BulkOp, ExportOp, ImportOp, Place};
 use crate::connect::{Cluster, copies, require_all_databases, role};
 use crate::failure::Failure;
 use crate::keys;
@@ -35,7 +36,7 @@ struct CheckJson<J> {
 
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let common = &Common { answers_len_max: Some(ANSWERS_LEN_MAX), ..common.clone() };
-    if !matches!(op, BulkOp::Keys(_) | BulkOp::Verify { .. } | BulkOp::Import { check: true, .. }) {
+    if !matches!(op, BulkOp::Keys(_) | BulkOp::Verify { .. } | BulkOp::Import(ImportOp { check: true, .. })) {
         require_all_databases(
             common,
             "backups, restores, exports and imports, as they work on all databases",
@@ -43,20 +44,25 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
     }
     match op {
         BulkOp::Keys(op) => keys::run(op, common, out).await,
-        BulkOp::Export { file, from, resume } => export(file, from.as_ref(), *resume, common, out).await,
-        BulkOp::Import { source: Source::Redis(url), check: true, tls, .. } => {
+        BulkOp::Export(ExportOp { target: Place::File(file), from, resume, .. }) => {
+            export(file, from.as_ref(), *resume, common, out).await
+        }
+        BulkOp::Export(ExportOp { target: Place::Redis(url), db, yes, tls, .. }) => {
+            let target = RedisServer::new(url, &tls.into())?;
+            out.report(dkvs_bulk::export_redis(&open(common).await?, &target, *db, *yes).await?)
+        }
+        BulkOp::Import(ImportOp { source: Place::File(file), .. }) => {
+            let input = open_input(file)?;
+            out.report(dkvs_bulk::import(&open(common).await?, input).await?)
+        }
+        BulkOp::Import(ImportOp { source: Place::Redis(url), check: true, tls, .. }) => {
             check(url, &tls.into(), out).await
         }
-        BulkOp::Import { source: Source::Redis(url), db, yes, resume, tls, .. } => {
+        BulkOp::Import(ImportOp { source: Place::Redis(url), db, follow, yes, allow_loss, tls, .. }) => {
             let seed = RedisServer::new(url, &tls.into())?;
-            let cluster = open(common).await?;
-            out.report(
-                Box::pin(dkvs_bulk::import_redis(&cluster, &seed, *db, *yes, resume.as_deref())).await?,
-            )
-        }
-        BulkOp::Import { source, .. } => {
-            let input = if let Source::File(file) = source { Input::open(file)? } else { Input::stdin() };
-            out.report(dkvs_bulk::import(&open(common).await?, input).await?)
+            let options =
+                ImportOptions { number: *db, may_replace: *yes, may_lose: *allow_loss, follows: *follow };
+            out.report(Box::pin(dkvs_bulk::import_redis(&open(common).await?, &seed, options)).await?)
         }
         BulkOp::Backup { file } => backup(file, common, out).await,
         BulkOp::Verify { file } => verify(file, out).await,
@@ -195,7 +201,8 @@ async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failur
                 .into(),
         ));
     }
-    let selection = Selection { prefix: op.prefix.clone(), number: op.db };
+    let selection =
+        Selection { prefix: op.prefix.clone(), names: op.names.iter().cloned().collect(), number: op.db };
     Restore::open(open_input(&op.file)?, selection, open_strict(common)).await
 }
 

@@ -280,6 +280,7 @@ impl From<dkvs_bulk::Error> for Failure {
             Error::File { path, error } => Self::File { path, error },
             Error::Spool(error) => Self::Spool(error),
             Error::Stdout(error) => Self::Stdout(error),
+            Error::Patch { reason, .. } => Self::NotChanged(reason),
             Error::Interrupted { can_resume } => Self::Interrupted { can_resume },
         }
     }

@@ -8,9 +8,11 @@ mod inline;
 mod nested;
 mod packed;
 mod reply;
+mod slots;
 mod version;
 
 pub use decoder::{BULK_LEN_MAX, Decoder, ProtocolError, REQUEST_LEN_MAX};
 pub use packed::{Grouping, Packed};
 pub use reply::Reply;
+pub use slots::{SLOTS, key_slot};
 pub use version::Version;

@@ -81,3 +81,34 @@ fn largest_leads_to_the_keys_and_prefixes_that_fill_a_bundle() {
     assert_eq!(cluster.run("largest --db 17 --json").json()["key_count"], 0);
     cluster.run("largest --db 101").says(2, "database 101 is no bundle");
 }
+
+#[test]
+fn selected_keys_are_restored_and_all_others_stay() {
+    let lines = [
+        string(16, "cart:1", "old"),
+        string(16, "cart:2", "old"),
+        collection("cart:hash", "hash", 2_000, 600),
+        collection("queue", "list", 2_000, 0),
+        string(16, "user", "old"),
+        string(16, "user:1", "old"),
+        string(17, "cart:1", "old"),
+    ];
+    let cluster = lone_server();
+    cluster.file("lines", file(&lines).as_bytes());
+    cluster.run_all(&["import lines", "backup saved"]);
+    cluster.check_redis(&[
+        ("SELECT 16; DEL cart:1 cart:hash user", "3"),
+        ("MSET cart:2 new cart:3 new user:1 new; LPOP queue", "2000"),
+        ("SELECT 17; SET cart:1 new", "OK"),
+    ]);
+    cluster.run("restore saved --db 16 --prefix cart:").says(4, "add 2, replace 1 and delete 1 keys");
+    cluster.run_all(&["restore saved --db 16 --prefix cart: --yes", "restore saved --key user --yes"]);
+    cluster.check_redis(&[
+        ("SELECT 16; MGET cart:1 cart:2 cart:3 user user:1", "[old, old, nil, old, new]"),
+        ("HLEN cart:hash", "2000"),
+        ("LLEN queue", "1999"),
+        ("SELECT 17; GET cart:1", "new"),
+    ]);
+    assert_eq!(cluster.run("restore saved --db 16 --prefix cart: --json").json()["unchanged"], 3);
+    cluster.run("restore saved --key absent").says(4, "no key of the file or the cluster matches");
+}

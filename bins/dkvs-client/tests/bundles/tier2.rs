@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dkvs::Numbering;
 use dkvs::register::Db0;
@@ -12,7 +12,6 @@ use dkvs_tests::redis::RedisFrontEnd;
 
 use crate::bundles::helpers::{file, lone_server, string};
 use crate::helpers::cluster::{Cluster, client};
-use crate::redis_import::tier2::{DEADLINE, Redis};
 
 #[test]
 fn a_restore_replaces_whole_bundles_and_only_with_consent() {
@@ -22,10 +21,6 @@ fn a_restore_replaces_whole_bundles_and_only_with_consent() {
     cluster.redis(&["SELECT 16", "MSET k1 new k4 new", "DEL k2", "SELECT 17", "SET since 1"]);
     cluster.run("restore saved").says(4, "this would add 1, replace 1 and delete 2 keys");
     cluster.run("import saved").says(4, "database 16 was not imported: it has other keys");
-    cluster
-        .run("restore --yes --prefix k saved")
-        .says(0, "--prefix leaves out the databases that are bundles");
-    cluster.run("restore --prefix k --db 16 saved").is_usage_error("only as a whole");
     cluster.file("older", file(&[]).as_bytes());
     cluster
         .run("restore --yes older")
@@ -132,14 +127,14 @@ fn an_import_from_redis_changes_a_bundle_in_use_only_with_consent() {
     cluster.check_redis(&[("LLEN waiting", "1")]);
 
     cluster.check_redis(&[("SELECT 16", "OK"), ("DEL waiting", "1")]);
-    cluster.run(&import).says(4, "That would add 1 key, such as \"waiting\". Add --yes");
+    cluster.run(&import).says(4, "the import would add 1 key, such as \"waiting\". Add --yes");
     cluster.check_redis(&[("SELECT 16", "OK"), ("RPUSH waiting 1 2", "2")]);
-    cluster.run(&import).says(4, "That would overwrite 1 key, such as \"waiting\". Add --yes");
+    cluster.run(&import).says(4, "the import would overwrite 1 key, such as \"waiting\". Add --yes");
     cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "2")]);
     assert_eq!(cluster.run(&format!("{import} --json --yes")).json()["written"], 1);
 
     send("LPOP waiting; RPUSH done 1");
-    cluster.run(&import).says(4, "That would delete 1 key, such as \"waiting\", and add 1 key");
+    cluster.run(&import).says(4, "the import would delete 1 key, such as \"waiting\", and add 1 key");
     cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "1"), ("LLEN done", "0")]);
     assert_eq!(cluster.run(&format!("{import} --json --yes")).json()["deleted"], 1);
     cluster.check_redis(&[
@@ -148,22 +143,6 @@ fn an_import_from_redis_changes_a_bundle_in_use_only_with_consent() {
         ("LLEN done", "1"),
         ("PERSIST lock", "1"),
     ]);
-}
-
-#[test]
-fn a_bundle_stays_if_redis_is_empty() {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
-    let front_end = runtime.block_on(RedisFrontEnd::open(&source));
-    let cluster = Cluster::start_configured(1, 1, Vec::new(), |_| {});
-    let import = format!("import --db 16 redis://{}", front_end.address());
-    let forced = format!("{import} --yes");
-    cluster.run_all(&[&import]);
-    cluster.file("lines", file(&[string(16, "long", "old")]).as_bytes());
-    cluster.run_all(&["import lines"]);
-    cluster.run(&forced).says(4, "the database in Redis is empty, and database 16 here has 1 key");
-
-    cluster.check_redis(&[("SELECT 16", "OK"), ("GET long", "old")]);
 }
 
 #[test]
@@ -189,62 +168,4 @@ fn an_export_needs_no_temporary_file_and_shows_one_moment_after_a_long_pause_and
     cluster.stop(cluster.names.iter().position(|name| first_owner == name.to_string()).unwrap_or(0));
     assert_eq!(keys.count(), 2_999);
     assert!(export.wait().expect("the client to end").success());
-}
-
-#[test]
-fn an_import_that_was_killed_goes_on_without_reading_its_first_keys_again() {
-    let Some(redis) = Redis::start(&[]) else { return };
-    redis.eval("for i=1,20000 do redis.call('SET','key:'..i,i) redis.call('RPUSH','list',('x'):rep(60)) end");
-    redis.ask("SETRANGE long 99999 x");
-    let cluster = lone_server();
-    let progress = cluster.directory.path().join("progress");
-    let import = format!("import --db 16 --resume {} {}", progress.display(), redis.url(0));
-    // This one refuses the bundle, so a run leaves its progress even if it ends before it is killed.
-    let small =
-        Cluster::start_configured(1, 1, Vec::new(), |config| config.page_limits.collection_len_max = 1_000);
-    // The progress has the cluster's time. Opening a front end moves that, so both clusters get one.
-    for each in [&cluster, &small] {
-        each.check_redis(&[("PING", "PONG")]);
-    }
-    let interrupt = || {
-        let mut run =
-            client(small.directory.path()).args(import.split(' ')).spawn().expect("the client to start");
-        let deadline = Instant::now() + DEADLINE;
-        while !std::fs::read_to_string(progress.join("progress.json"))
-            .is_ok_and(|text| text.contains("\"start\""))
-        {
-            assert!(Instant::now() < deadline, "the import saves no progress");
-            sleep(Duration::from_millis(1));
-        }
-        run.kill().and_then(|()| run.wait()).expect("the client to end");
-    };
-
-    interrupt();
-    cluster.run(&import.replace("--db 16", "--db 17")).says(4, "an import from database 0 into 16");
-    cluster.run(&import).says(0, "going on with");
-    assert!(!progress.exists());
-    let table = [
-        ("SELECT 16; DBSIZE", "20002"),
-        ("LLEN list", "20000"),
-        ("STRLEN long", "100000"),
-        ("DEL key:1", "1"),
-    ];
-    cluster.check_redis(&table);
-
-    interrupt();
-    cluster.run(&import).says(4, "That would add 1 key, such as \"key:1\". Add --yes");
-    redis.ask("SET key:1 changed");
-    cluster.run_all(&[&format!("{import} --yes")]);
-    cluster.check_redis(&[("SELECT 16; GET key:1", "changed")]);
-
-    interrupt();
-    let mut keys = std::fs::read(progress.join("keys")).unwrap();
-    keys[20] ^= 1;
-    std::fs::write(progress.join("keys"), keys).unwrap();
-    cluster.run(&import).says(0, "its files cannot be used");
-
-    interrupt();
-    redis.ask("FLUSHDB");
-    cluster.run(&format!("{import} --yes")).says(4, "the database in Redis is empty");
-    cluster.run(&import.replace("--db 16", "--db 101")).is_usage_error("--resume is for a bundle");
 }

@@ -27,17 +27,16 @@ fn a_redis_that_fits_is_told_the_next_command() {
     };
     says("There is nothing to import.\n");
     redis.ask("SET color green");
-    says(&format!("start the DKVS servers, and run:\n  {import}/0\n"));
+    says(&format!("start the DKVS servers, and run:\n  {import}\n"));
     redis.ask("INCR visits");
     redis.ask("-n 3 SADD tags a");
     redis.eval("redis.call('GET','color')");
-    says(&format!("Next, start the DKVS servers, and run:\n  {import}/0\n  {import}/3\n"));
+    says(&format!("Next, start the DKVS servers, and run:\n  {import}\n"));
 
     // The earlier runs have left no command in the report.
     let json = check(&redis, ":secret", " --json").json();
-    let classes =
-        ["work", "atomic", "one_key", "refused"].map(|class| names(&json["commands"][class]).join(" "));
-    assert_eq!(classes, ["get set", "incr sadd", "eval", ""]);
+    let classes = ["work", "refused"].map(|class| names(&json["commands"][class]).join(" "));
+    assert_eq!(classes, ["eval get incr sadd set", ""]);
     assert_eq!(json["databases"][0]["types"], json!({"string": {"keys": 2, "bytes": 6}}));
 
     redis.ask("ACL SETUSER ann on >pass ~* +@read +@connection");
@@ -63,11 +62,10 @@ fn each_obstacle_is_named_and_fails_the_check() {
     ] {
         assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
     }
-    assert!(all.text().contains("/3\n") && !all.text().contains("/2\n"), "{all:?}");
     let json = check(&redis, ":secret", "/3 --json").json();
     assert_eq!((&json["ok"], &json["kind"]), (&json!(false), &json!("does_not_fit")), "{json}");
     assert_eq!(names(&json["commands"]["refused"]), ["geoadd"]);
-    assert!(names(&json["commands"]["atomic"]).contains(&"xadd"), "{json}");
+    assert!(names(&json["commands"]["work"]).contains(&"xadd"), "{json}");
 
     redis.ask("CONFIG RESETSTAT");
     assert_eq!(
@@ -82,7 +80,7 @@ fn a_long_string_fits_a_bundle() {
     redis.eval("redis.call('SET','long',string.rep('x',2e6))");
     redis.ask("CONFIG RESETSTAT");
     let ran = check(&redis, ":secret", "");
-    assert!(ran.code == 0 && ran.text().ends_with("/0\n"), "{ran:?}");
+    assert!(ran.code == 0 && ran.text().contains("This Redis fits"), "{ran:?}");
 }
 
 #[test]
@@ -93,4 +91,16 @@ fn pending_entries_count_with_their_length_in_dkvs() {
     redis.ask("XREADGROUP GROUP g sixteen-bytes-ok STREAMS log >");
     let json = check(&redis, ":secret", " --json").json();
     assert_eq!(json["databases"][0]["types"]["stream"]["bytes"], 4 + 5_000 * (40 + 88), "{json}");
+}
+
+#[test]
+fn the_check_names_what_would_differ() {
+    let Some(redis) = Redis::start(&["--maxmemory", "100000000", "--maxmemory-policy", "allkeys-lru"]) else {
+        return;
+    };
+    redis.ask("ACL SETUSER ann on >pass ~cart:* +@read");
+    let ran = check(&redis, ":secret", "");
+    for part in ["beyond 100,000,000 bytes, by the policy allkeys-lru", "Redis has the users ann, default"] {
+        assert!(ran.code == 0 && ran.text().contains(part), "{part}: {ran:?}");
+    }
 }

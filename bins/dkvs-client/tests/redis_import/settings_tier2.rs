@@ -19,7 +19,7 @@ const LONG_KEYS: &str = "local pad=string.rep('x',5000) redis.call('SET','string
 
 impl Redis {
     /// A number from `INFO`, or the calls of `cmdstat_NAME`.
-    fn figure(&self, name: &str) -> u64 {
+    pub(crate) fn figure(&self, name: &str) -> u64 {
         let info = self.ask("INFO all");
         let text = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("0");
         text.trim_start_matches("calls=").split(',').next().and_then(|text| text.parse().ok()).expect(name)
@@ -49,12 +49,12 @@ impl Redis {
     }
 }
 
-fn one_server() -> Cluster {
+pub(crate) fn one_server() -> Cluster {
     Cluster::start_with(1, 1, Vec::new())
 }
 
 #[track_caller]
-fn wait_until(mut is_true: impl FnMut() -> bool) {
+pub(crate) fn wait_until(mut is_true: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_true() {
         assert!(begun.elapsed() < DEADLINE, "it does not happen");
@@ -62,7 +62,7 @@ fn wait_until(mut is_true: impl FnMut() -> bool) {
     }
 }
 
-fn spawn(cluster: &Cluster, arguments: &str) -> Child {
+pub(crate) fn spawn(cluster: &Cluster, arguments: &str) -> Child {
     let mut client = client(cluster.directory.path());
     client.args(["--timeout", "60s"]).args(arguments.split(' '));
     client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the client to start")
@@ -108,7 +108,7 @@ fn a_nearly_full_redis_loses_no_key_and_long_ones_arrive_as_they_are() {
     assert!(cluster.run("register get --db 1 hash").text().starts_with("OK hash with 200 elements"));
     redis.ask("DEL hash");
     redis.ask("CONFIG SET maxmemory 0");
-    let again = cluster.run(&format!("{import} --json")).json();
+    let again = cluster.run(&format!("{import} --json --yes")).json();
     assert_eq!([&again["written"], &again["known"]], [0, 305], "{again}");
 }
 
@@ -131,7 +131,7 @@ fn an_eviction_during_the_import_fails_it() {
         redis.leave_free(-500_000, "volatile-lru");
         wait_until(|| redis.figure("evicted_keys") == 1);
     });
-    ran.says(4, "it has evicted 1 key during the import");
+    ran.says(4, "Redis has evicted 1 key meanwhile");
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn a_redis_without_the_commands_of_administrators_is_copied() {
     let options = Vec::from_iter(removed.into_iter().flat_map(|name| ["--rename-command", name, ""]));
     let Some(redis) = Redis::with_long_keys(&options) else { return };
     let url = format!("redis://:secret@127.0.0.1:{}", redis.port);
-    assert_checked(&url, 0, "/0\n");
+    assert_checked(&url, 0, "dkvs-client import");
     assert_checked(&url, 0, "expiries of hash fields");
     let ran = one_server().run(&format!("import --db 101 {url}"));
     assert_copies(&ran, "6");
@@ -325,8 +325,8 @@ fn functions_and_notifications_are_named_as_lost() {
     redis.ask("CONFIG RESETSTAT");
     let ran = one_server().run(&format!("import {}", redis.url(0)));
     for part in ["Redis has 1 function", "keyspace notifications"] {
-        assert_checked(&redis.url(0), 0, part);
-        ran.says(0, part);
+        assert_checked(&redis.url(0), 4, part);
+        ran.says(4, part);
     }
 }
 

@@ -36,13 +36,14 @@ fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {
         ("SELECT 2; PERSIST session", "1"),
         ("SELECT 3; LLEN jobs", "2"),
     ]);
-    cluster.run(&format!("import {url}/1 --db 100")).says(4, "cannot be quorum keys");
+    cluster.run(&format!("import {url}/1 --db 100")).says(4, "quorum keys take only strings");
     cluster.run(&format!("import {url}/40")).is_usage_error("DKVS has no database 40");
 
-    // In the old numbering database 0 has the quorum keys, and scripts expect success although other types stay behind.
+    // In the old numbering database 0 has the quorum keys.
     let old =
         Cluster::start_configured(1, 1, Vec::new(), |config| config.numbering = Numbering::Old(Db0::Quorum));
     runtime.block_on(async { front_end.connect_as_user().await.check(&[("SADD tags a", "1")]).await });
-    old.run(&format!("import {url}")).says(0, "cannot be quorum keys");
+    old.run(&format!("import {url}/0")).says(4, "add --allow-loss");
+    old.run(&format!("import {url}/0 --allow-loss")).says(0, "left out 1 keys, which have the type set");
     old.run("get color").is(0, "OK green\n", "");
 }

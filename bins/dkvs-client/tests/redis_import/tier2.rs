@@ -47,6 +47,11 @@ impl Redis {
     pub(crate) fn url(&self, database: u32) -> String {
         format!("redis://:secret@127.0.0.1:{}/{database}", self.port)
     }
+
+    /// The URL of all databases.
+    pub(crate) fn whole_url(&self) -> String {
+        format!("redis://:secret@127.0.0.1:{}", self.port)
+    }
 }
 
 #[test]
@@ -62,17 +67,20 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
         redis.ask(command);
     }
     let first = cluster.run(&format!("import --db 100 {}", redis.url(0)));
-    assert!(first.code == 4 && first.text().starts_with("FAIL 3,002 keys in "), "{first:?}");
-    assert!(first.stderr.contains("left out 2 keys, which have the type hash: "), "{first:?}");
-    assert!(first.stderr.contains("left out 1 keys, which have the type list: jobs\n"), "{first:?}");
-    assert!(first.stderr.contains("to copy them too, use a database from 0 to 31"), "{first:?}");
+    first.says(4, "it cannot copy 2 keys, which have the type hash (quorum keys take only strings): ");
+    first.says(4, "it cannot copy 1 keys, which have the type list (quorum keys take only strings): jobs\n");
     cluster.run("keys --count").is(0, "3002\n", "");
     cluster.run("get color").is(0, "OK green\n", "");
 
     redis.ask("SET color blue");
     redis.ask("EXPIRE session 7200");
-    let again = cluster.run(&format!("import --db 100 --json {}", redis.url(0))).json();
-    assert_eq!((&again["written"], &again["known"]), (&2.into(), &3_000.into()), "{again}");
+    redis.ask("DEL key:1");
+    let import = format!("import --db 100 --allow-loss {}", redis.url(0));
+    cluster.run(&import).says(4, "and delete 1 key, such as \"key:1\". Add --yes");
+    cluster.run("get color").is(0, "OK green\n", "");
+    let again = cluster.run(&format!("{import} --yes --json")).json();
+    assert_eq!([&again["written"], &again["known"], &again["deleted"]], [2, 2_999, 1], "{again}");
+    assert_eq!(cluster.run("get key:1").code, 1);
     cluster.run("get --siblings color").is(0, "OK blue\n", "");
     cluster.advance_clocks(2 * 3_600_000 - 60_000);
     cluster.run("get session").is(0, "OK user\n", "");
@@ -93,15 +101,12 @@ fn with_a_database_strings_become_registers() {
     }
     let import = format!("import --db 104 {}", redis.url(0));
     let first = cluster.run(&import);
-    assert!(first.code == 4 && first.text().starts_with("FAIL 3 keys in "), "{first:?}");
-    assert!(first.stderr.contains("whose values have more than 67108864 bytes: long\n"), "{first:?}");
-    assert!(first.stderr.ends_with("\n1 key was not imported\n"), "{first:?}");
+    first.says(4, "whose values have more than 67108864 bytes: long\n");
     cluster.run("keys --count").is(0, "0\n", "");
     cluster.run("register add --db 4 visits").is(0, "OK 42\n", "");
 
-    let again = cluster.run(&format!("{import} --json")).json();
+    let again = cluster.run(&format!("{import} --json --yes --allow-loss")).json();
     assert_eq!((&again["written"], &again["known"]), (&1.into(), &2.into()), "{again}");
-    assert_eq!(again["ok"], false);
     cluster.run("register get --db 4 visits").is(0, "OK 41\n", "");
     let expires = cluster.run("register get --db 4 --json lock").json()["expires_ms"].as_u64();
     let theirs = redis.ask("PEXPIRETIME lock").trim().parse().expect("a time");
@@ -124,7 +129,7 @@ fn collections_come_with_their_expiries_and_binary_elements() {
     for (key, _) in &expected {
         redis.ask(&format!("PEXPIREAT {key} 4102444800000"));
     }
-    let import = format!("import --json --db 102 {}", redis.url(0));
+    let import = format!("import --json --yes --db 102 {}", redis.url(0));
     let first = cluster.run(&import);
     assert_eq!((first.code, &first.json()["written"]), (0, &json!(4)), "{first:?}");
     for (key, elements) in expected {
@@ -142,7 +147,8 @@ fn collections_come_with_their_expiries_and_binary_elements() {
     assert_eq!(cluster.run("register get --db 2 --json hash").json()["expires_ms"], Value::Null);
     cluster.run("register get --db 2 list").is(0, "OK now-a-string\n", "");
     redis.ask("DEL set zset");
-    assert_eq!(cluster.run(&import).json()["known"], 2);
+    let last = cluster.run(&import).json();
+    assert_eq!([&last["known"], &last["deleted"]], [2, 2]);
 }
 
 #[test]
@@ -156,8 +162,8 @@ fn large_collections_are_copied_and_giant_elements_are_named_without_being_downl
     };
     redis.eval("redis.call('HSET','giant','a',string.rep('x',4e7))");
     let import = |login: &str| {
-        let ran = cluster.run(&format!("import --json --db 101 redis://{login}@127.0.0.1:{}", redis.port));
-        assert_eq!(ran.code, 4, "{ran:?}");
+        let ran = cluster
+            .run(&format!("import --json --allow-loss --db 101 redis://{login}@127.0.0.1:{}", redis.port));
         ran.json()["left_out"]["which have an element of more than 8388608 bytes"]["keys"].clone()
     };
     assert_eq!(import(":secret"), 1);
@@ -223,7 +229,10 @@ fn streams_come_with_their_groups_and_a_long_entry_is_named() {
     redis.eval("redis.call('XADD','log','*','a',string.rep('x',2^23))");
     for options in ["--check", "--db 102"] {
         let ran = import(options);
-        assert!(ran.code == 4 && ran.text().contains("an element of more than"), "{ran:?}");
+        assert!(
+            ran.code == 4 && format!("{}{}", ran.text(), ran.stderr).contains("an element of more than"),
+            "{ran:?}"
+        );
     }
 }
 
@@ -232,13 +241,13 @@ fn a_redis_that_refuses_says_why() {
     let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start_with(1, 1, Vec::new());
     let port = redis.port;
-    let reason = format!("redis://127.0.0.1:{port}/0: it needs a password: redis://:PASSWORD@HOST:PORT\n");
+    let reason = format!("redis://127.0.0.1:{port}: it needs a password: redis://:PASSWORD@HOST:PORT\n");
     cluster.run(&format!("import redis://127.0.0.1:{port}")).is(4, "FAIL\n", &reason);
     let wrong = cluster.run(&format!("import redis://:wrong@127.0.0.1:{port}"));
-    assert!(wrong.code == 4 && wrong.stderr.contains("/0: WRONGPASS "), "{wrong:?}");
+    assert!(wrong.code == 4 && wrong.stderr.contains(": WRONGPASS "), "{wrong:?}");
     drop(redis);
     let gone = cluster.run(&format!("import redis://127.0.0.1:{port}"));
-    assert!(gone.code == 4 && gone.stderr.contains("/0: cannot connect: Connection refused"), "{gone:?}");
+    assert!(gone.code == 4 && gone.stderr.contains(": cannot connect: Connection refused"), "{gone:?}");
 }
 
 #[test]
@@ -259,6 +268,8 @@ fn rediss_is_tls_and_checks_the_certificate() {
     assert!(plain.code == 4 && plain.stderr.contains("is it a Redis server?"), "{plain:?}");
     let untrusted = ran(client(cluster.directory.path()).args(import));
     assert!(untrusted.code == 4 && untrusted.stderr.contains("certificate"), "{untrusted:?}");
+    let misnamed = cluster.run(&format!("import rediss://:secret@localhost:{port} --cacert tls.crt"));
+    misnamed.says(4, "its certificate is for 127.0.0.1, and not for localhost");
     let trusted = ran(client(cluster.directory.path()).args(import).env("SSL_CERT_FILE", &cert));
     assert!(trusted.text().starts_with("OK 1 keys"), "{trusted:?}");
 }
@@ -291,7 +302,7 @@ fn a_private_authority_and_a_client_certificate_come_from_files() {
     import("--cacert leaf.key").is_usage_error("leaf.key has no certificate");
     let files = "--cacert ca.pem --cert leaf.pem --key leaf.key";
     let checked = import(&format!("--check {files}"));
-    assert!(checked.code == 0 && checked.text().ends_with(&format!("/0 {files}\n")), "{checked:?}");
+    assert!(checked.code == 0 && checked.text().ends_with(&format!("{port} {files}\n")), "{checked:?}");
     assert_eq!(import(&format!("--db 101 {files}")).code, 0);
     cluster.run("register get cart").is(0, "OK hash with 1 element\napples\t3\n", "");
 }
@@ -362,8 +373,8 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
     while writes.iter().any(|(node, write)| node.ask(write) != "OK\n") {
         assert!(begun.elapsed() < DEADLINE, "the nodes do not form a cluster");
     }
-    let ran = cluster.run(&format!("import --db 100 {}", first.url(0)));
-    assert!(ran.text().starts_with("FAIL 2 keys") && ran.stderr.contains("deletes nothing"), "{ran:?}");
+    let ran = cluster.run(&format!("import --db 100 --allow-loss {}", first.url(0)));
+    assert!(ran.text().starts_with("OK 2 keys"), "{ran:?}");
     let ran = cluster.run(&format!("import --db 101 {}", second.url(0)));
     assert!(
         ran.code == 0 && ran.text().starts_with("OK 3 keys") && ran.stderr.contains("3 masters"),
@@ -377,13 +388,17 @@ fn one_node_of_a_redis_cluster_stands_for_all_masters() {
         [3, 2, 1],
         "{checked}"
     );
-    assert!(checked["commands"]["atomic"].to_string().contains("hmset"), "{checked}");
+    assert!(checked["commands"]["work"].to_string().contains("hmset"), "{checked}");
 
     for ports in [[first.port, second.port, third.port], [first.port, first.port, second.port]] {
         let empty = Cluster::start_with(1, 1, Vec::new());
         let ran = empty.run(&format!("import --db 101 redis://:secret@127.0.0.1:{}", balancer(ports)));
         assert!(ran.code == 0 && ran.text().starts_with("OK 3 keys"), "behind a load balancer: {ran:?}");
     }
+
+    cluster.check_redis(&[("SELECT 3; MSET a 7 b 8 d 9", "OK")]);
+    cluster.run_all(&[&format!("export --yes --db 3 {}", second.url(0))]);
+    assert_eq!([second.ask("GET a"), first.ask("GET b"), third.ask("GET d")], ["7\n", "8\n", "9\n"]);
 
     first.ask("ACL SETUSER ann on >pass ~* +@all -cluster -info");
     fails(&format!("redis://ann:pass@127.0.0.1:{}", first.port), "one node of a Redis Cluster");

@@ -3,13 +3,15 @@
 use std::cmp::Ordering;
 use std::io;
 
+use dkvs::register::Value;
 use dkvs::{Bytes, WallMs};
 use dkvs_commands::transaction::KeyRecord;
 
-use super::{IncomingBundle, OutgoingBundle};
+use super::{IncomingBundle, ORDERS, OutgoingBundle};
 use crate::error::Error;
-use crate::format::expiry_in_file;
+use crate::format::{expiry_in_file, number_of};
 use crate::large::{Fetched, Fingerprint, Outgoing};
+use crate::terminal::Progress;
 
 /// How a key in the cluster differs from what is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,14 +27,16 @@ pub(crate) enum Difference {
 /// Whether two expiries count as equal.
 type SameExpiry = fn(Option<WallMs>, Option<WallMs>) -> bool;
 
-/// Passes each key of either bundle to `take`, with how it differs.
+/// Passes each key of either bundle to `take`, with how it differs, and the collected value that it should have.
 pub(crate) async fn compare(
     wanted: &IncomingBundle,
     found_keys: &mut OutgoingBundle<'_>,
     is_same_expiry: SameExpiry,
-    mut take: impl FnMut(Bytes, Difference),
+    mut take: impl AsyncFnMut(Bytes, Difference, Option<Value>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut wanted_keys = wanted.keys()?;
+    let mut progress = Progress::new(Some(ORDERS));
+    let number = number_of(wanted.db);
     let mut wanted = None;
     let mut found = None;
     loop {
@@ -49,10 +53,15 @@ pub(crate) async fn compare(
         };
         match (wanted.take_if(|_| order.is_le()), found.take_if(|_| order.is_ge())) {
             (Some(wanted), Some(found)) => {
-                take(wanted.name, of_values(&wanted.record, &found.value, is_same_expiry).await?);
+                progress.update(found.order, || format!("comparing database {number}"));
+                let difference = of_values(&wanted.record, &found.value, is_same_expiry).await?;
+                take(wanted.name, difference, Some(wanted.record.value)).await?;
             }
-            (Some(wanted), None) => take(wanted.name, Difference::Missing),
-            (None, Some(found)) => take(found.name, Difference::Extra),
+            (Some(wanted), None) => take(wanted.name, Difference::Missing, Some(wanted.record.value)).await?,
+            (None, Some(found)) => {
+                progress.update(found.order, || format!("comparing database {number}"));
+                take(found.name, Difference::Extra, None).await?;
+            }
             (None, None) => return Ok(()),
         }
     }

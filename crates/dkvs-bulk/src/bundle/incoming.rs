@@ -5,26 +5,24 @@
 //! an entry's value begins with a tag, followed by either a short value or the value's byte range in the values file.
 
 use std::cell::LazyCell;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 
-use dkvs::register::{BUNDLE_LEN_MAX, Kind, Register, RegisterError, STRING_LEN_MAX, Value};
+use dkvs::register::{BUNDLE_LEN_MAX, BUNDLES, Kind, Register, RegisterError, STRING_LEN_MAX, Value};
 use dkvs::{Bytes, WallMs};
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_commands::{EntryOrder, EventFlags};
 use dkvs_core::register::state::NO_TIMEKEEPER;
-use serde::{Deserialize, Serialize};
 
 use super::{OutgoingBundle, unreadable_spool};
-use crate::cluster::{Cluster, UNKNOWN_TIME};
+use crate::cluster::Cluster;
 use crate::error::{Error, InputError};
 use crate::format::number_of;
 use crate::has_expired;
 use crate::large::{
     IN_MEMORY_LEN_MAX, ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedReader, Sorter,
 };
-use crate::terminal::key_text;
+use crate::terminal::{Progress, grouped, key_text};
 
 /// The tag of a value that follows in the entry itself.
 const INLINE_TAG: u8 = 1;
@@ -49,25 +47,12 @@ pub(crate) struct BundleCollector {
     keys: Sorter,
     /// The values file: large collections and long flat values, one after the other.
     values: Sorter,
-    totals: Totals,
-}
-
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Totals {
     expired: u64,
     /// A lower bound of the bundle's bytes. The proposer checks the exact number.
     len_min: usize,
 }
 
-/// The sorted runs in a collector's two files, and its totals: the state from which it can resume.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Collected {
-    keys: Vec<Range<u64>>,
-    values: Vec<Range<u64>>,
-    totals: Totals,
-}
-
-/// The complete new contents of a bundle, sorted and ready to upload.
+/// Keys of a bundle, sorted and ready to be stored.
 pub(crate) struct IncomingBundle {
     pub(crate) db: u8,
     pub(crate) key_count: u64,
@@ -96,40 +81,20 @@ pub(super) struct IncomingKey {
     pub(super) record: KeyRecord,
 }
 
-impl Collected {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.keys.is_empty()
-    }
+/// A collected value.
+pub(super) enum Spooled<'a> {
+    Flat(Bytes),
+    /// The entries of a large collection's tree.
+    Tree(SortedReader<'a>),
 }
 
 impl BundleCollector {
-    pub(crate) fn new(db: u8, keep: Keep, now: WallMs) -> Self {
-        Self::with_memory(db, keep, now, IN_MEMORY_LEN_MAX)
-    }
-
-    /// A collector each of whose files stays in memory up to `in_memory_len_max` bytes.
-    pub(super) fn with_memory(db: u8, keep: Keep, now: WallMs, in_memory_len_max: usize) -> Self {
+    /// `others` is the number of bundles that are collected already. Those after the first share as much memory as it has.
+    pub(crate) fn new(db: u8, keep: Keep, now: WallMs, others: usize) -> Self {
+        let in_memory_len_max = IN_MEMORY_LEN_MAX / if others == 0 { 1 } else { BUNDLES.len() };
         let keys = Sorter::with_memory(Some(EntryOrder::Directory), in_memory_len_max);
         let values = Sorter::with_memory(None, in_memory_len_max);
-        Self { db, keep, now, in_memory_len_max, keys, values, totals: Totals::default() }
-    }
-
-    /// Resumes collecting in the given files, instead of temporary ones. `collected` describes their contents.
-    pub(crate) fn in_files(db: u8, [keys, values]: &[File; 2], collected: Collected) -> io::Result<Self> {
-        Ok(Self {
-            db,
-            keep: Keep::Elements,
-            now: UNKNOWN_TIME,
-            in_memory_len_max: IN_MEMORY_LEN_MAX,
-            keys: Sorter::in_file(Some(EntryOrder::Directory), keys.try_clone()?, collected.keys)?,
-            values: Sorter::in_file(None, values.try_clone()?, collected.values)?,
-            totals: collected.totals,
-        })
-    }
-
-    /// Writes all keys so far to the files.
-    pub(crate) fn flush(&mut self) -> io::Result<Collected> {
-        Ok(Collected { keys: self.keys.flush()?, values: self.values.flush()?, totals: self.totals })
+        Self { db, keep, now, in_memory_len_max, keys, values, expired: 0, len_min: 0 }
     }
 
     /// Adds a key. Servers do not validate an upload, so this checks the limits that they would check in a command.
@@ -139,7 +104,7 @@ impl BundleCollector {
             return Err(format!("{} has more than a string's {STRING_LEN_MAX} bytes", key_text(&key)).into());
         }
         if has_expired(expires, self.now) {
-            self.totals.expired += 1;
+            self.expired += 1;
             return Ok(());
         }
         let fingerprint = value.fingerprint(kind);
@@ -151,9 +116,9 @@ impl BundleCollector {
             Kind::STREAM => 2 * count,
             _ => 0,
         };
-        self.totals.len_min +=
+        self.len_min +=
             KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(prefix_count * size_of::<u32>());
-        if self.totals.len_min as u64 > BUNDLE_LEN_MAX {
+        if self.len_min as u64 > BUNDLE_LEN_MAX {
             return Err(InputError::Invalid(format!(
                 "the keys for database {} have more than a bundle's {BUNDLE_LEN_MAX} bytes: delete some, or use \
                  a database from 101 to 116",
@@ -178,7 +143,7 @@ impl BundleCollector {
     }
 
     pub(crate) async fn finish(self) -> io::Result<IncomingBundle> {
-        let Self { db, keep, totals: Totals { expired, .. }, .. } = self;
+        let Self { db, keep, expired, .. } = self;
         let keys = self.keys.finish()?;
         let mut expiries = Sorter::with_memory(Some(EntryOrder::Directory), self.in_memory_len_max);
         let mut key_count = 0;
@@ -248,25 +213,37 @@ impl IncomingBundle {
         IncomingKeys::of(&self.keys)
     }
 
+    /// The value for which the bytes of a collected key's record stand.
+    pub(super) fn spooled(&self, tagged: &Bytes) -> io::Result<Spooled<'_>> {
+        match tagged.split_first() {
+            Some((&INLINE_TAG, flat)) => Ok(Spooled::Flat(tagged.slice_ref(flat))),
+            Some((&LONG_FLAT_TAG, place)) => {
+                let flat = self.values.reader_of_run(decode_place(place)?)?.next()?;
+                Ok(Spooled::Flat(flat.ok_or_else(unreadable_spool)?.into()))
+            }
+            Some((&TREE_TAG, place)) => self.values.reader_of_run(decode_place(place)?).map(Spooled::Tree),
+            _ => Err(unreadable_spool()),
+        }
+    }
+
     async fn upload(&self, register: &Register, flags: EventFlags) -> Result<Bytes, Error> {
         assert_eq!(self.keep, Keep::Elements, "an upload needs the values");
         let mut upload = register.driver().begin_bundle_upload().await?;
         let mut keys = self.keys()?;
+        let mut progress = Progress::new(Some(self.key_count));
+        let mut count = 0;
         while let Some(IncomingKey { name, mut record, .. }) = keys.next().await? {
-            let tagged = std::mem::take(&mut record.value.bytes);
-            match tagged.split_first() {
-                Some((&INLINE_TAG, flat)) => record.value.bytes = tagged.slice_ref(flat),
-                Some((&LONG_FLAT_TAG, place)) => {
-                    let flat = self.values.reader_of_run(decode_place(place)?)?.next()?;
-                    record.value.bytes = flat.ok_or_else(unreadable_spool)?.into();
-                }
-                Some((&TREE_TAG, place)) => {
-                    let mut elements = self.values.reader_of_run(decode_place(place)?)?;
+            count += 1;
+            progress.update(count, || {
+                format!("storing database {}: {} keys", number_of(self.db), grouped(count))
+            });
+            match self.spooled(&std::mem::take(&mut record.value.bytes))? {
+                Spooled::Flat(flat) => record.value.bytes = flat,
+                Spooled::Tree(mut elements) => {
                     while let Some(entry) = elements.next()? {
                         upload.push_element(entry).await?;
                     }
                 }
-                _ => return Err(unreadable_spool().into()),
             }
             upload.push_key(&name, KeyRecord { revision: rand::random(), ..record }).await?;
         }
@@ -302,6 +279,14 @@ impl<'a> IncomingKeys<'a> {
             self.repeated = Some(name);
         }
         Ok(None)
+    }
+}
+
+/// About the length of [that value](IncomingBundle::spooled).
+pub(super) fn spooled_len(tagged: &[u8]) -> usize {
+    match tagged.split_first() {
+        Some((&(LONG_FLAT_TAG | TREE_TAG), place)) => decode_place(place).map_or(0, Iterator::count),
+        _ => tagged.len(),
     }
 }
 

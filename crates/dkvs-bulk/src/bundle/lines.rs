@@ -1,12 +1,11 @@
 //! Collects the bundles of a file from its lines. They are known to be complete only at the end of the file.
 
-use dkvs::register::BUNDLES;
 use dkvs::{Bytes, WallMs};
 
 use super::{BundleCollector, IncomingBundle};
 use crate::error::InputError;
 use crate::format::{RegisterLine, number_of};
-use crate::large::{IN_MEMORY_LEN_MAX, ImportedKey, Keep};
+use crate::large::{ImportedKey, Keep};
 use crate::terminal::key_text;
 
 /// The bundles read so far. To bound memory, only one is being sorted at a time.
@@ -31,9 +30,7 @@ impl BundleLines {
         if self.sorted.iter().any(|earlier| earlier.db == db) {
             return Err(format!("database {} is a bundle: keep its lines together", number_of(db)).into());
         }
-        // All bundles stay until the end of the file, so those after the first share as much memory as it has.
-        let in_memory_len_max = IN_MEMORY_LEN_MAX / if self.sorted.is_empty() { 1 } else { BUNDLES.len() };
-        let begin = || BundleCollector::with_memory(db, self.keep, self.now, in_memory_len_max);
+        let begin = || BundleCollector::new(db, self.keep, self.now, self.sorted.len());
         let current = self.current.get_or_insert_with(begin);
         current.push(ImportedKey { key, kind, value, expires }).await
     }

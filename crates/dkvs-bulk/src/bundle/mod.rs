@@ -7,7 +7,8 @@
 //! ```
 //!
 //! In a file, each key has the same lines as a register. The keys of a bundle belong together, like the jobs of a
-//! queue and its counter. So no operation mixes two states of a bundle: it replaces all keys, or none.
+//! queue and its counter. So an operation replaces all keys, or none. Only a restore of named keys, and an import that
+//! follows a Redis, `patch` single keys.
 //!
 //! As with a [large collection](crate::large), an upload never waits for a pipe, and can be restarted. A download may
 //! wait for a pipe, because a thread keeps its version *pinned*: the owners do not delete that version's pages
@@ -21,10 +22,16 @@ mod lines;
 
 mod compare;
 
+mod patch;
+
 pub(crate) use self::compare::{Difference, compare};
-pub(crate) use self::incoming::{BundleCollector, Collected, IncomingBundle};
+pub(crate) use self::incoming::{BundleCollector, IncomingBundle};
 pub(crate) use self::lines::BundleLines;
 pub(crate) use self::outgoing::OutgoingBundle;
+pub(crate) use self::patch::Patcher;
+
+/// The number of a directory's sort keys, by which progress is shown.
+pub(crate) const ORDERS: u64 = 1 << 52;
 
 fn unreadable_spool() -> std::io::Error {
     std::io::Error::other("the entries of a bundle cannot be read back")

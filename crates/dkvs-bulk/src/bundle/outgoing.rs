@@ -23,6 +23,8 @@ pub(crate) struct OutgoingBundle<'a> {
     download: Option<Mutex<Download>>,
     /// The unread entries of the last batch that was downloaded.
     entries: vec::IntoIter<Bytes>,
+    /// Whether to return the key with this name.
+    pub(crate) selects: &'a dyn Fn(&[u8]) -> bool,
 }
 
 pub(crate) struct OutgoingKey {
@@ -44,11 +46,12 @@ impl<'a> OutgoingBundle<'a> {
             version: download.as_ref().map(|download| download.stored.version),
             download: download.map(|download| Mutex::new(download.with_lasting_pins())),
             entries: vec::IntoIter::default(),
+            selects: &|_| true,
         })
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<OutgoingKey>, Error> {
-        let Some(entry) = self.next_entry().await? else { return Ok(None) };
+        let Some(entry) = self.next_selected().await? else { return Ok(None) };
         let (name, record) = KeyRecord::decode(&entry).ok_or_else(malformed)?;
         let element_count = Download::element_count(&record.value);
         let mut stored = Download::versioned(record.value, self.version.unwrap_or(0));
@@ -78,6 +81,20 @@ impl<'a> OutgoingBundle<'a> {
         };
         let order = EntryOrder::Directory.key(&entry);
         Ok(Some(OutgoingKey { order, name: Bytes::copy_from_slice(name), value }))
+    }
+
+    /// Returns the entry of the next selected key.
+    async fn next_selected(&mut self) -> Result<Option<Bytes>, Error> {
+        while let Some(entry) = self.next_entry().await? {
+            if (self.selects)(EntryOrder::Directory.name(&entry)) {
+                return Ok(Some(entry));
+            }
+            let (_, record) = KeyRecord::decode(&entry).ok_or_else(malformed)?;
+            for _ in 0..Download::element_count(&record.value).unwrap_or(0) {
+                self.next_entry().await?;
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the next entry: a key, or an element of the preceding key.

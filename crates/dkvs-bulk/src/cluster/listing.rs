@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::Cluster;
 use crate::error::Error;
+use crate::format::Section;
 
 pub const PARTITIONS: u64 = 1 << 16;
 
@@ -56,6 +57,19 @@ impl Cluster {
     pub(crate) async fn has_keys(&self, listing: Listing) -> Result<bool, Error> {
         let pages = self.client.driver().walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(listing) });
         Ok(pages.try_any(|page| std::future::ready(!page.keys.is_empty())).await?)
+    }
+
+    /// Whether the section has any key.
+    pub(crate) async fn is_in_use(&self, section: Section) -> Result<bool, Error> {
+        match section.db().filter(|_| section.is_bundle()) {
+            Some(db) => Ok(self.bundle_key_count(db).await.map_err(Error::of_registers)? > 0),
+            None => self.has_keys(section.listing()).await,
+        }
+    }
+
+    /// Lists all keys of a section that is no bundle.
+    pub(crate) fn all_pages(&self, section: Section) -> mpsc::Receiver<Result<ListedKeys, Error>> {
+        self.pages(section.listing(), vec![Partition::new(0)..=Partition::new(u16::MAX)])
     }
 
     /// Whether the cluster holds any item. The view must be fresh.

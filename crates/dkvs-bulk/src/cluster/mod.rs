@@ -59,15 +59,18 @@ impl Cluster {
     {
         let retry_time = self.client.timeout() * RETRY_TIMEOUTS;
         let mut first_failure = None;
-        let mut has_time = |error: &dkvs::Error| {
-            let time_max = if error.is_corruption() { REPAIR_TIME } else { retry_time };
-            first_failure.get_or_insert_with(Instant::now).elapsed() < time_max
-        };
         loop {
-            match request().await.map_err(Into::into) {
-                Err(Error::Cluster(error)) if is_transient(&error) && has_time(&error) => sleep(PAUSE).await,
-                ended => return ended,
+            let ended = request().await.map_err(Into::into);
+            let time_max = match &ended {
+                Err(Error::Cluster(error)) if is_transient(error) && error.is_corruption() => REPAIR_TIME,
+                Err(Error::Cluster(error)) if is_transient(error) => retry_time,
+                Err(Error::Patch { is_transient: true, .. }) => retry_time,
+                Ok(_) | Err(_) => return ended,
+            };
+            if first_failure.get_or_insert_with(Instant::now).elapsed() >= time_max {
+                return ended;
             }
+            sleep(PAUSE).await;
         }
     }
 

@@ -14,11 +14,11 @@ use serde_json::json;
 
 use super::key_lines::{KeyLine, KeyLines};
 use super::lanes::{Lanes, Piece};
-use crate::bundle::OutgoingBundle;
+use crate::bundle::{ORDERS, OutgoingBundle};
 use crate::cluster::{Cluster, PARTITIONS, Window, values_len};
 use crate::error::Error;
 use crate::format::{Cursor, Part, Section, line};
-use crate::large::{Fetched, Outgoing, StreamParts, download_string, fetch};
+use crate::large::{Fetched, Outgoing, StreamParts, download};
 
 /// The result of reading a key, from a page of the listing or with a first get.
 enum FirstRead {
@@ -184,17 +184,7 @@ async fn read_large(
         return KeyLine::of_key(&key, &got).map_or(Ok(()), |line| line.pass_to(take));
     };
     let register = cluster.client.register(db, key.clone());
-    let download = async || -> Result<_, Error> {
-        Ok(match fetch(&register).await? {
-            Some(Fetched::Large(large)) if large.stored.kind == Kind::PAGED_STRING => {
-                Some(Fetched::Flat(download_string(large).await?))
-            }
-            Some(Fetched::Large(large)) => Some(Fetched::Large(Outgoing::download(large).await?)),
-            Some(Fetched::Flat(got)) => Some(Fetched::Flat(got)),
-            None => None,
-        })
-    };
-    match cluster.retry(download).await {
+    match cluster.retry(|| download(&register)).await {
         Ok(Some(value)) => lines_of(db, &key, value, take).await,
         Ok(None) => Ok(()),
         Err(error) => Err(error.at_key(Some(db), &key)),
@@ -210,7 +200,7 @@ pub(super) async fn read_bundle(
     let mut bundle = OutgoingBundle::open(cluster, db).await.map_err(Error::of_registers)?;
     while let Some(key) = bundle.next().await.map_err(Error::of_registers)? {
         // The directory's 52-bit sort key is scaled to partitions, the unit of the progress bar.
-        let done = key.order / ((1 << 52) / PARTITIONS);
+        let done = key.order / (ORDERS / PARTITIONS);
         lines_of(db, &key.name, key.value, |read| take(read, done)).await?;
     }
     Ok(())

@@ -197,10 +197,13 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
     let mut found = OutgoingBundle::open(cluster, db).await?;
     let mut added = 0;
     let mut has_others = false;
-    let count = |_, difference| match difference {
-        Difference::Same => {}
-        Difference::Missing => added += 1,
-        Difference::Changed | Difference::Extra => has_others = true,
+    let count = async |_, difference, _| {
+        match difference {
+            Difference::Same => {}
+            Difference::Missing => added += 1,
+            Difference::Changed | Difference::Extra => has_others = true,
+        }
+        Ok(())
     };
     compare(saved, &mut found, |saved, found| saved == found, count).await?;
     if has_others {

@@ -1,13 +1,13 @@
 //! Fingerprints, which compare two collections without holding either in memory.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 
 use dkvs::register::Kind;
 use dkvs_commands::{Element, StreamDecoder, StreamElement};
 
 /// A random salt, so that nobody can craft a collection that a restore would mistake for the one in its backup.
-static SALT: OnceLock<u64> = OnceLock::new();
+static SALT: LazyLock<u64> = LazyLock::new(rand::random);
 
 /// The sum of the elements' hashes. The order of elements matters only in a list and in a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,18 +89,8 @@ impl Fingerprinter {
     }
 }
 
-pub(crate) fn salt() -> u64 {
-    *SALT.get_or_init(rand::random)
-}
-
-/// Makes this process's fingerprints comparable with those of an earlier process. Returns `false` if another salt is
-/// already in use.
-pub(crate) fn adopt_salt(earlier: u64) -> bool {
-    *SALT.get_or_init(|| earlier) == earlier
-}
-
 fn hash_of(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (salt(), value).hash(&mut hasher);
+    (*SALT, value).hash(&mut hasher);
     hasher.finish()
 }

@@ -22,9 +22,9 @@ mod fingerprint;
 
 mod sort;
 
-pub(crate) use self::fingerprint::{Fingerprint, adopt_salt, salt};
+pub(crate) use self::fingerprint::Fingerprint;
 pub(crate) use self::incoming::{Collector, ImportedKey, Incoming, Keep, Payload};
-pub(crate) use self::outgoing::{Fetched, Found, Outgoing, download_string, fetch, find};
+pub(crate) use self::outgoing::{Fetched, Found, Outgoing, download, fetch, find};
 pub(crate) use self::sort::{IN_MEMORY_LEN_MAX, Sorted, SortedReader, Sorter};
 pub(crate) use self::stream_collector::StreamCollector;
 pub(crate) use self::stream_parts::StreamParts;

@@ -51,6 +51,18 @@ pub(crate) struct Parts<'a> {
     entries: Vec<Vec<u8>>,
 }
 
+/// Reads one version of a register, with all its elements.
+pub(crate) async fn download(register: &Register) -> Result<Option<Fetched<Outgoing>>, Error> {
+    Ok(match fetch(register).await? {
+        Some(Fetched::Large(large)) if large.stored.kind == Kind::PAGED_STRING => {
+            Some(Fetched::Flat(download_string(large).await?))
+        }
+        Some(Fetched::Large(large)) => Some(Fetched::Large(Outgoing::download(large).await?)),
+        Some(Fetched::Flat(got)) => Some(Fetched::Flat(got)),
+        None => None,
+    })
+}
+
 pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, Error> {
     loop {
         match register.driver().get_short().await {
@@ -109,7 +121,7 @@ async fn is_string(string: &mut Download, mut wanted: &[u8]) -> Result<bool, Err
     Ok(wanted.is_empty())
 }
 
-pub(crate) async fn download_string(mut string: Box<Download>) -> Result<Versioned, Error> {
+async fn download_string(mut string: Box<Download>) -> Result<Versioned, Error> {
     let mut bytes = Vec::with_capacity(string.flat_len);
     while let Some(chunks) = string.next_entries().await? {
         for chunk in chunks {

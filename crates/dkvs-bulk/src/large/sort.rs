@@ -4,16 +4,13 @@
 //! once, and holds a buffer and one entry of each. The largest collection has 200 runs, and the largest bundle 1,000.
 //! If entries are too long for that, groups of runs are first merged into a new file.
 //!
-//! The file is in `TMPDIR` and has no name. So no other user can open it, and it disappears with the process. Only a
-//! resumable import supplies a file of its own.
+//! The file is in `TMPDIR` and has no name. So no other user can open it, and it disappears with the process.
 
-use std::cell::RefCell;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
-use std::fmt::Debug;
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
 use dkvs_commands::EntryOrder;
 use tempfile::SpooledTempFile;
@@ -30,11 +27,6 @@ const HEADS_LEN_MAX: usize = 2 * RUN_LEN_MAX;
 
 const BUFFER_LEN: usize = 64 << 10;
 
-/// The storage of the runs: a file, or memory while there are few bytes.
-trait Spool: Read + Write + Seek + Debug + Send {}
-
-impl<T: Read + Write + Seek + Debug + Send> Spool for T {}
-
 pub(crate) struct Sorter {
     /// The sort order. `None` keeps the entries in arrival order.
     order: Option<EntryOrder>,
@@ -45,7 +37,7 @@ pub(crate) struct Sorter {
     /// The entries of the current run.
     bytes: Vec<u8>,
     places: Vec<Place>,
-    file: BufWriter<Box<dyn Spool>>,
+    file: BufWriter<SpooledTempFile>,
     runs: Vec<Range<u64>>,
 }
 
@@ -59,7 +51,7 @@ struct Place {
 #[derive(Debug)]
 pub(crate) struct Sorted {
     order: Option<EntryOrder>,
-    file: RefCell<Box<dyn Spool>>,
+    file: Mutex<SpooledTempFile>,
     runs: Vec<Range<u64>>,
 }
 
@@ -72,7 +64,7 @@ pub(crate) struct SortedReader<'a> {
 }
 
 struct Run<'a> {
-    file: &'a RefCell<Box<dyn Spool>>,
+    file: &'a Mutex<SpooledTempFile>,
     unread: Range<u64>,
 }
 
@@ -91,22 +83,7 @@ impl Sorter {
 
     /// A sorter whose runs move to a file once they have `in_memory_len_max` bytes.
     pub(crate) fn with_memory(order: Option<EntryOrder>, in_memory_len_max: usize) -> Self {
-        Self::with_spool(order, Box::new(SpooledTempFile::new(in_memory_len_max)), Vec::new())
-    }
-
-    /// Resumes after the runs that [`flush`](Self::flush) has returned for this file.
-    pub(crate) fn in_file(
-        order: Option<EntryOrder>,
-        mut file: File,
-        runs: Vec<Range<u64>>,
-    ) -> io::Result<Self> {
-        file.set_len(runs.last().map_or(0, |run| run.end))?;
-        file.seek(SeekFrom::End(0))?;
-        Ok(Self::with_spool(order, Box::new(file), runs))
-    }
-
-    fn with_spool(order: Option<EntryOrder>, spool: Box<dyn Spool>, runs: Vec<Range<u64>>) -> Self {
-        let file = BufWriter::with_capacity(BUFFER_LEN, spool);
+        let file = BufWriter::with_capacity(BUFFER_LEN, SpooledTempFile::new(in_memory_len_max));
         Self {
             order,
             run_len_max: RUN_LEN_MAX,
@@ -115,7 +92,7 @@ impl Sorter {
             bytes: Vec::new(),
             places: Vec::new(),
             file,
-            runs,
+            runs: Vec::new(),
         }
     }
 
@@ -141,12 +118,6 @@ impl Sorter {
             }
         }
         Ok(sorted)
-    }
-
-    /// Writes all entries to the file, and returns its runs.
-    pub(crate) fn flush(&mut self) -> io::Result<Vec<Range<u64>>> {
-        self.end_run()?;
-        Ok(self.runs.clone())
     }
 
     /// Sorts and writes the entries since the last call, and returns their byte range in the file.
@@ -181,8 +152,7 @@ impl Sorted {
 
     /// Merges each `group_len` runs into one.
     fn merge_groups(&self, group_len: usize) -> io::Result<Self> {
-        let spool: Box<dyn Spool> = Box::new(tempfile::tempfile()?);
-        let mut file = BufWriter::with_capacity(BUFFER_LEN, spool);
+        let mut file = BufWriter::with_capacity(BUFFER_LEN, SpooledTempFile::new(0));
         let mut runs = Vec::new();
         for group in self.runs.chunks(group_len) {
             let start = file.stream_position()?;
@@ -245,7 +215,7 @@ impl Read for Run<'_> {
         let len = into
             .len()
             .min(usize::try_from(self.unread.end.saturating_sub(self.unread.start)).unwrap_or(usize::MAX));
-        let mut file = self.file.borrow_mut();
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         file.seek(SeekFrom::Start(self.unread.start))?;
         file.read_exact(&mut into[..len])?;
         self.unread.start += len as u64;

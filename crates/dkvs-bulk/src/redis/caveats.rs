@@ -1,6 +1,8 @@
-//! What an import would drop or disturb, although it succeeds. The check and the import warn in the same words.
+//! What an import loses or disturbs, besides single keys. The check and the import tell it in the same words.
 
+use super::info::Info;
 use super::source::Source;
+use super::sources::Sources;
 use crate::terminal::counted;
 
 /// The caveats about one server as a whole.
@@ -30,10 +32,6 @@ pub(super) fn of_server(source: &Source) -> Vec<String> {
                 .into(),
         );
     }
-    if let Some(functions @ 1..) = info.number("number_of_functions") {
-        caveats
-            .push(format!("Redis has {}, and DKVS has no FCALL: use EVAL", counted(functions, "function")));
-    }
     if let Some(events) = settings.get("notify-keyspace-events").filter(|events| events.contains(['K', 'E']))
     {
         let flags = String::from_iter(events.chars().filter(|flag| flag.is_ascii_graphic() && *flag != 'm'));
@@ -45,13 +43,27 @@ pub(super) fn of_server(source: &Source) -> Vec<String> {
     caveats
 }
 
-/// The caveat for a database in which `hashes` hashes have fields with expiries.
-pub(super) fn of_field_expiries(hashes: u64, database: i64) -> Option<String> {
-    (hashes > 0).then(|| {
-        format!(
-            "database {database} has {} with expiries of hash fields (HEXPIRE). Those fields are copied, but never \
-             expire in DKVS",
-            counted(hashes, "key")
-        )
-    })
+/// What Redis has, and DKVS would lack after an import of these databases.
+pub(super) fn losses(sources: &Sources, databases: impl Iterator<Item = i64>) -> Vec<String> {
+    let mut losses = Vec::new();
+    for database in databases {
+        if let hashes @ 1.. = sources.sum(|info| info.hashes_with_field_expiries(database)) {
+            losses.push(format!(
+                "database {database} has {} with expiries of hash fields (HEXPIRE), and such fields never expire in DKVS",
+                counted(hashes, "key")
+            ));
+        }
+    }
+    // Each master has all functions.
+    let functions = |info: &Info| info.number("number_of_functions");
+    if let Some(count @ 1..) = sources.all.iter().filter_map(|source| functions(&source.latest)).max() {
+        losses.push(format!("Redis has {}, and DKVS has no FCALL: use EVAL", counted(count, "function")));
+    }
+    if let evicted @ 1.. = sources.evicted() {
+        losses.push(format!(
+            "Redis has evicted {} meanwhile: raise its maxmemory, or read from a replica",
+            counted(evicted, "key")
+        ));
+    }
+    losses
 }

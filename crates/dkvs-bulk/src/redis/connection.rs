@@ -1,19 +1,18 @@
 //! An authenticated connection to one Redis server.
 
-use std::io;
-use std::rc::Rc;
+use std::io::{self, Write};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
-use dkvs_resp::{Reply, Version};
+use dkvs_resp::Reply;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::from_reply::FromReply;
-use super::peer::{Peer, Transient, error_in, failed};
+use super::peer::{Peer, Transient, failed};
 use super::replies::Replies;
-use super::socket::{Certificates, RedisSocket, TlsFiles};
+use super::socket::{Certificates, RedisSocket, TlsFiles, explained};
 use super::url::RedisUrl;
 use crate::error::Error;
 use crate::terminal::note;
@@ -28,21 +27,44 @@ const BUSY_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub struct RedisServer {
     pub(super) url: RedisUrl,
-    certificates: Rc<Certificates>,
+    certificates: Arc<Certificates>,
 }
 
 pub(super) struct Redis {
     pub(super) peer: Peer,
     /// Whether reads count as uses of keys, for the LRU and LFU policies.
     pub(super) touches_keys: bool,
-    certificates: Rc<Certificates>,
+    certificates: Arc<Certificates>,
     socket: Mutex<RedisSocket>,
+}
+
+/// Encoded commands that are sent together.
+#[derive(Default)]
+pub(super) struct Requests(Vec<u8>);
+
+impl Requests {
+    pub(super) fn push(&mut self, command: &[impl AsRef<[u8]>]) {
+        let mut push_all = || {
+            write!(self.0, "*{}\r\n", command.len())?;
+            for word in command.iter().map(AsRef::as_ref) {
+                write!(self.0, "${}\r\n", word.len())?;
+                self.0.extend_from_slice(word);
+                self.0.extend_from_slice(b"\r\n");
+            }
+            io::Result::Ok(())
+        };
+        push_all().expect("a vector takes any bytes");
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
 }
 
 impl RedisServer {
     /// Reads the TLS files, but does not connect yet.
     pub fn new(url: &RedisUrl, files: &TlsFiles) -> Result<Self, Error> {
-        Ok(Self { url: url.clone(), certificates: Certificates::read(files)?.into() })
+        Ok(Self { url: url.clone(), certificates: Certificates::read(files, &url.host)?.into() })
     }
 
     /// The same login at another server.
@@ -75,12 +97,9 @@ impl RedisServer {
     async fn open(&self) -> Result<Redis, Error> {
         let url = &self.url;
         let opened = timeout(CONNECT_MAX, Box::pin(RedisSocket::open(url, &self.certificates))).await;
-        let socket = opened.map_err(io::Error::from).flatten().map_err(|error| {
-            let is_untrusted = error.to_string().contains("UnknownIssuer");
-            let hint =
-                if is_untrusted { "; name the certificate of its authority with --cacert" } else { "" };
-            failed(url, &format!("cannot connect: {error}{hint}"))
-        })?;
+        let socket = opened.map_err(io::Error::from).flatten();
+        let socket =
+            socket.map_err(|error| failed(url, &format!("cannot connect: {}", explained(&error, url))))?;
         Ok(Redis {
             peer: Peer::new(url.clone()),
             touches_keys: true,
@@ -91,15 +110,6 @@ impl RedisServer {
 }
 
 impl Redis {
-    /// Switches the database. Hosted services with a single database may refuse `SELECT`, so it is sent only if the
-    /// database changes.
-    pub(super) async fn select(&mut self, database: i64) -> Result<(), Error> {
-        if std::mem::replace(&mut self.peer.url.database, database) == database {
-            return Ok(());
-        }
-        self.ask(&[b"SELECT", database.to_string().as_bytes()]).await
-    }
-
     /// Replaces the connection by one to the same address and database.
     pub(super) async fn reconnect(&mut self) -> Result<(), Error> {
         // Closing lets Redis free our replies and our slot in `maxclients`. Redis may have closed the connection
@@ -131,7 +141,7 @@ impl Redis {
     }
 
     /// Pipelines commands. Their errors are among the replies.
-    pub(super) async fn ask_all(&self, commands: &[Vec<&[u8]>]) -> Result<Vec<Reply>, Error> {
+    pub(super) async fn ask_all(&self, commands: &[Vec<impl AsRef<[u8]>>]) -> Result<Vec<Reply>, Error> {
         self.exchange(commands, async |replies| replies.several(commands.len()).await).await
     }
 
@@ -141,15 +151,20 @@ impl Redis {
         commands: &[Vec<impl AsRef<[u8]>>],
         read: impl AsyncFnOnce(&mut Replies<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut pipeline = BytesMut::new();
-        for command in commands {
-            // A request has the same encoding as a reply that is an array of strings.
-            let words = command.iter().map(|word| Reply::Bulk(Bytes::copy_from_slice(word.as_ref())));
-            Reply::Array(words.collect()).encode(Version::Two, &mut pipeline);
-        }
+        let mut requests = Requests::default();
+        commands.iter().for_each(|command| requests.push(command));
+        self.send(&requests, read).await
+    }
+
+    /// Like [`exchange`](Self::exchange), for commands that are encoded already.
+    pub(super) async fn send<T>(
+        &self,
+        requests: &Requests,
+        read: impl AsyncFnOnce(&mut Replies<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let RedisSocket { reader, writer } = &mut *self.socket.lock().await;
         let write = async {
-            writer.write_all(&pipeline).await.map_err(|error| self.peer.ended(&error))?;
+            writer.write_all(&requests.0).await.map_err(|error| self.peer.ended(&error))?;
             writer.flush().await.map_err(|error| self.peer.ended(&error))
         };
         let mut replies = Replies::new(&self.peer, reader);
@@ -165,11 +180,7 @@ impl Redis {
 
     /// Sends one command, which must succeed.
     pub(super) async fn ask<A: FromReply>(&self, command: &[&[u8]]) -> Result<A, Error> {
-        let reply = self.reply_to(command).await?;
-        match error_in(&reply) {
-            Some(reason) => Err(self.peer.failed(&reason)),
-            None => self.peer.parse(reply),
-        }
+        self.peer.expect(self.reply_to(command).await?)
     }
 
     /// The text of a reply. `None` if the command is unknown or not allowed.

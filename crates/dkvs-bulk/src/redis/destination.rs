@@ -1,166 +1,160 @@
-//! The destination of a Redis import: its limits, and the write that replaces a value unless it is equal.
+//! The database of the cluster that gets the keys of one database of Redis.
+//!
+//! The keys for a bundle wait in temporary files, so that it is changed only once all are read. Any others are written at
+//! once.
 
-use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
-use dkvs::{Bytes, ClientConfig, WallMs};
-use dkvs_core::register::ELEMENT_LEN_MAX;
-use dkvs_driver::front_end::write_run::RunChange;
-use dkvs_proto::message::run::RunOutcome;
+use dkvs::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::cluster::{Cluster, KeyJob, put, put_in_run, set, set_in_run};
-use crate::error::Error;
-use crate::format::{Content, Sibling};
-use crate::large::{ImportedKey, Payload, find};
+use super::routes::Route;
+use super::single_keys::{CopyJob, delete, is_same_time};
+use crate::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle, Patcher};
+use crate::cluster::{Cluster, Pipeline, UNKNOWN_TIME};
+use crate::error::{Error, is_refusal};
+use crate::large::{ImportedKey, Keep};
+use crate::terminal::{counted, key_text};
 
-/// Expiries this close count as equal, because each run computes them anew from times to live.
-const EXPIRY_TOLERANCE_MS: u64 = 5_000;
+/// The deletions of single keys in flight.
+const DELETIONS_MAX: usize = 64;
 
-/// The two kinds of keys, with their limits. Methods that return a *reason* complete the sentence "left out 3 keys, …".
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Keyspace {
-    Quorum,
-    Registers,
-}
-
-/// The quorum keys of a cluster, or one of its databases.
-#[derive(Clone, Copy)]
 pub(super) struct Destination<'a> {
-    pub(super) cluster: &'a Cluster,
-    pub(super) db: Option<u8>,
-    /// Whether a bundle that has keys may be replaced.
-    pub(super) may_replace: bool,
+    cluster: &'a Cluster,
+    pub(super) route: Route,
+    /// Whether it may overwrite and delete keys.
+    may_replace: bool,
+    collector: Option<BundleCollector>,
+    /// The new contents of the bundle, and the version with which they were compared.
+    compared: Option<(IncomingBundle, OutgoingBundle<'a>)>,
+    pub(super) effects: Effects,
 }
 
-/// Copies one Redis key to the quorum keys, or to a database.
-pub(super) struct CopyJob {
-    pub(super) db: Option<u8>,
-    pub(super) entry: ImportedKey,
+/// How the keys of the cluster have differed from those of Redis.
+#[derive(Default)]
+pub(super) struct Effects {
+    pub(super) known: u64,
+    pub(super) added: Affected,
+    pub(super) changed: Affected,
+    pub(super) extra: Affected,
 }
 
-impl Keyspace {
-    pub(super) fn takes(self, kind: Kind) -> bool {
-        self.is_registers() || kind == Kind::STRING
+#[derive(Default)]
+pub(super) struct Affected {
+    pub(super) keys: u64,
+    example: Option<Bytes>,
+}
+
+impl<'a> Destination<'a> {
+    /// `others` is the number of destinations that wait already.
+    pub(super) fn new(cluster: &'a Cluster, route: Route, may_replace: bool, others: usize) -> Self {
+        // Redis returns no key that has expired.
+        let collector =
+            route.bundle().map(|db| BundleCollector::new(db, Keep::Elements, UNKNOWN_TIME, others));
+        Self { cluster, route, may_replace, collector, compared: None, effects: Effects::default() }
     }
 
-    pub(super) fn is_registers(self) -> bool {
-        matches!(self, Self::Registers)
+    pub(super) async fn push(&mut self, entries: Vec<ImportedKey>) -> Result<(), Error> {
+        if let Some(collector) = &mut self.collector {
+            for entry in entries {
+                collector.push(entry).await.map_err(|error| error.into_error(Error::NotChanged))?;
+            }
+            return Ok(());
+        }
+        let mut pipeline = Pipeline::new(self.cluster);
+        for entry in entries {
+            pipeline.push(CopyJob { db: self.route.section.db(), entry, may_replace: self.may_replace });
+        }
+        pipeline.flush();
+        while let Some(outcome) = pipeline.next().await {
+            let (key, difference) = outcome.map_err(|error| error.after(self.effects.stored()))?;
+            self.effects.count(key, difference);
+        }
+        Ok(())
     }
 
-    pub(super) fn value_len_max(self, kind: Kind) -> usize {
-        match self {
-            Self::Quorum => ClientConfig::default().value_len_max,
-            Self::Registers if kind == Kind::STRING => STRING_LEN_MAX,
-            Self::Registers => COLLECTION_LEN_MAX,
+    /// Takes keys that Redis lacks, outside a bundle.
+    pub(super) async fn push_extra(&mut self, keys: Vec<Bytes>) -> Result<(), Error> {
+        keys.iter().for_each(|key| self.effects.count(key.clone(), Difference::Extra));
+        if !self.may_replace {
+            return Ok(());
+        }
+        let deletions = stream::iter(keys).map(|key| delete(self.cluster, self.route.section.db(), key));
+        deletions.buffer_unordered(DELETIONS_MAX).try_collect().await
+    }
+
+    /// Stores the pushed keys, and deletes those that are `gone`. All others stay.
+    pub(super) async fn patch(mut self, gone: Vec<Bytes>, patcher: &Patcher<'_>) -> Result<(), Error> {
+        match self.collector.take() {
+            Some(collector) => patcher.apply(collector.finish().await?, gone).await,
+            None => self.push_extra(gone).await,
         }
     }
 
-    /// The reason for a value that is too long.
-    pub(super) fn too_long(self, kind: Kind) -> String {
-        format!("whose values have more than {} bytes", self.value_len_max(kind))
-    }
-
-    pub(super) fn element_len_max(self) -> usize {
-        match self {
-            Self::Quorum => VALUE_LEN_MAX,
-            Self::Registers => ELEMENT_LEN_MAX,
-        }
-    }
-
-    /// The reason for a collection with an element that is too long.
-    pub(super) fn long_element(self) -> String {
-        format!("which have an element of more than {} bytes", self.element_len_max())
-    }
-
-    /// The reason why no key can have this name, if there is one.
-    pub(super) fn misfit_of_name(self, key: &[u8]) -> Option<String> {
-        let names = match self {
-            _ if dkvs::check_key(key).is_ok() => return None,
-            Self::Registers if key.is_empty() => return None,
-            Self::Registers => "too long",
-            Self::Quorum => "empty or too long",
+    /// Compares a bundle with the pushed keys, which must be all.
+    pub(super) async fn compare(&mut self) -> Result<(), Error> {
+        let Some(collector) = self.collector.take() else { return Ok(()) };
+        let wanted = collector.finish().await?;
+        let mut found = OutgoingBundle::open(self.cluster, wanted.db).await.map_err(Error::of_registers)?;
+        let count = async |key, difference, _| {
+            self.effects.count(key, difference);
+            Ok(())
         };
-        Some(format!("whose names are {names}"))
-    }
-}
-
-impl Destination<'_> {
-    /// The destination's database, if that is a bundle.
-    pub(super) fn bundle(self) -> Option<u8> {
-        self.db.filter(|db| BUNDLES.contains(db))
+        bundle::compare(&wanted, &mut found, is_same_time, count).await.map_err(Error::of_registers)?;
+        self.compared = Some((wanted, found));
+        Ok(())
     }
 
-    pub(super) fn keyspace(self) -> Keyspace {
-        if self.db.is_some() { Keyspace::Registers } else { Keyspace::Quorum }
+    /// What the user has to allow first, if anything.
+    pub(super) fn objection(&self) -> Option<String> {
+        let Effects { known, added, changed, extra } = &self.effects;
+        // A new key in a bundle that is in use may undo work: a queue that workers have drained here is a key that only
+        // Redis has.
+        let is_in_use = self.route.bundle().is_some() && known + changed.keys + extra.keys > 0;
+        let effects = [
+            changed.in_words("overwrite"),
+            extra.in_words("delete"),
+            added.in_words("add").filter(|_| is_in_use),
+        ];
+        let effects = Vec::from_iter(effects.into_iter().flatten());
+        (!self.may_replace && !effects.is_empty()).then(|| {
+            format!("in database {}, the import would {}", self.route.number, effects.join(", and "))
+        })
     }
-}
 
-impl KeyJob for CopyJob {
-    /// Whether the key was written.
-    type Outcome = Result<bool, Error>;
-
-    fn value_len(&self) -> usize {
-        self.entry.value.len()
-    }
-
-    fn name(&self) -> (Option<u8>, Bytes) {
-        (self.db, self.entry.key.clone())
-    }
-
-    fn change(&self) -> Option<RunChange> {
-        let ImportedKey { key, kind, value, expires } = &self.entry;
-        match (self.db, value) {
-            (None, Payload::Flat(value)) => put_in_run(key, &sibling(value.clone(), *expires), None),
-            (None, Payload::Large(_)) => None,
-            (Some(_), _) => set_in_run(key, *kind, value, *expires, 0),
+    /// Replaces a bundle that has differed.
+    pub(super) async fn store(&mut self) -> Result<(), Error> {
+        let Effects { added, changed, extra, .. } = &self.effects;
+        let differs = added.keys + changed.keys + extra.keys > 0;
+        let Some((wanted, found)) = self.compared.take().filter(|_| differs) else { return Ok(()) };
+        match wanted.store(self.cluster, (!self.may_replace).then_some(&found)).await {
+            Err(Error::Cluster(error)) if is_refusal(&error) => {
+                Err(Error::NotChanged(format!("database {} was not imported: {error}", self.route.number)))
+            }
+            stored => stored.map_err(Error::of_registers),
         }
     }
-
-    fn written(self) -> Self::Outcome {
-        Ok(true)
-    }
-
-    async fn run_alone(self, cluster: &Cluster, in_run: RunOutcome) -> (Self::Outcome, usize) {
-        let len = self.value_len();
-        // If the run's outcome was unknown and the value is there now, the run has probably written it.
-        (self.write(cluster).await.map(|is_written| is_written || in_run == RunOutcome::Unknown), len)
-    }
 }
 
-impl CopyJob {
-    /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
-    async fn write(self, cluster: &Cluster) -> Result<bool, Error> {
-        let ImportedKey { key, kind, value, expires } = self.entry;
-        if let Some(db) = self.db {
-            let register = cluster.client.register(db, key);
-            let found = cluster.retry(|| find(&register, Some((kind, &value)))).await?;
-            if found.is_some_and(|found| found.is_equal && is_same_time(expires, found.stored.expires)) {
-                return Ok(false);
-            }
-            let write = async || set(&register, kind, &value, expires).await?.await.map_err(Error::from);
-            cluster.retry(write).await?;
-        } else {
-            let Payload::Flat(value) = value else { unreachable!("quorum keys take only strings") };
-            let is_equal = |ours: Option<&Bytes>, until| ours == Some(&value) && is_same_time(expires, until);
-            let got = cluster.get(&key).await?;
-            if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {
-                return Ok(false);
-            }
-            let context = got.context().clone();
-            drop(got);
-            let value = sibling(value, expires);
-            cluster.retry(|| put(cluster, &key, &value).context(&context)).await?;
-        }
-        Ok(true)
+impl Effects {
+    /// The keys that were written, or were there already.
+    pub(super) fn stored(&self) -> u64 {
+        self.known + self.added.keys + self.changed.keys
+    }
+
+    fn count(&mut self, key: Bytes, difference: Difference) {
+        let affected = match difference {
+            Difference::Same => return self.known += 1,
+            Difference::Missing => &mut self.added,
+            Difference::Changed => &mut self.changed,
+            Difference::Extra => &mut self.extra,
+        };
+        affected.keys += 1;
+        affected.example = Some(key);
     }
 }
 
-fn sibling(value: Bytes, expires: Option<WallMs>) -> Sibling {
-    Sibling { content: Content::Value(value), written: None, expires }
-}
-
-pub(super) fn is_same_time(theirs: Option<WallMs>, ours: Option<WallMs>) -> bool {
-    match (theirs, ours) {
-        (Some(theirs), Some(ours)) => theirs.abs_diff(ours) < EXPIRY_TOLERANCE_MS,
-        (None, None) => true,
-        (Some(_), None) | (None, Some(_)) => false,
+impl Affected {
+    fn in_words(&self, verb: &str) -> Option<String> {
+        let example = key_text(self.example.as_ref()?);
+        Some(format!("{verb} {}, such as \"{example}\"", counted(self.keys, "key")))
     }
 }

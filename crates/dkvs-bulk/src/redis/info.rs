@@ -15,7 +15,7 @@ const SETTINGS: [&str; 5] = [
 ];
 
 /// A reply to `INFO`. It is empty if the command is not allowed.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Info(pub(super) String);
 
 /// The values of those [`SETTINGS`] that Redis has revealed.
@@ -42,6 +42,20 @@ impl Info {
     /// The databases that have keys.
     pub(super) fn databases(&self) -> impl Iterator<Item = i64> {
         self.0.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys=")?.0.parse().ok())
+    }
+
+    /// The keys in all databases.
+    pub(super) fn key_count(&self) -> u64 {
+        let counts = self.0.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
+        counts.filter_map(|(_, counts)| counts.split(',').next()?.parse().ok()).fold(0, u64::saturating_add)
+    }
+
+    /// The commands that Redis has run, in lower case, with their calls. A subcommand is spelled like `xgroup|create`.
+    pub(super) fn calls(&self) -> impl Iterator<Item = (String, u64)> {
+        self.0.lines().filter_map(|line| {
+            let (name, numbers) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+            Some((name.to_ascii_lowercase(), numbers.split(',').next()?.parse().ok()?))
+        })
     }
 
     /// Whether Redis has keys, of which none has an expiry.

@@ -15,6 +15,10 @@ pub(super) const CHANGED: &str = "whose type changed during the import";
 /// The reason for a stream with a group or consumer whose name is too long.
 pub(super) const LONG_NAME: &str = "which have a group or consumer with a name of more than 1048576 bytes";
 
+/// The reason for a stream of a server such as Kvrocks.
+pub(super) const HIDDEN_GROUPS: &str = "whose consumer groups this server leaves out of XINFO STREAM FULL (destroy the \
+                                        groups, and create them again in DKVS)";
+
 /// The reason for a collection that Redis cannot send without harm, not even in pieces.
 pub(super) const NO_MEMORY: &str = "for whose elements Redis has too little memory (raise maxmemory, maxmemory-clients \
                                     or client-output-buffer-limit)";
@@ -44,10 +48,6 @@ impl LeftOut {
 
     pub(super) fn keys(&self) -> u64 {
         self.0.values().map(|reason| reason.keys).sum()
-    }
-
-    pub(super) fn keys_for(&self, reason: &str) -> u64 {
-        self.0.get(reason).map_or(0, |reason| reason.keys)
     }
 
     /// A line for each reason: `4 keys, which have the type hash: a, b, c, ...`.

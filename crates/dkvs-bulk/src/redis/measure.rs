@@ -14,11 +14,12 @@ use dkvs_resp::Reply;
 
 use super::budget::Budget;
 use super::connection::Redis;
-use super::destination::Keyspace;
 use super::left_out::NO_MEMORY;
+use super::limits::Keyspace;
 use super::pieces::{FRAMING_LEN, Pieces, Walk};
 use super::replies::Replies;
 use super::source::Source;
+use super::types::RedisType;
 use crate::error::Error;
 use crate::terminal::one_line;
 
@@ -74,6 +75,7 @@ pub(super) struct Measured {
     elements: usize,
     /// The number of a stream's pending entries, in all consumer groups.
     pending: usize,
+    pub(super) has_groups: bool,
     is_too_long: bool,
     has_long_element: bool,
     /// Whether Redis has too little free memory to send the collection, whether whole or in pieces.
@@ -99,7 +101,8 @@ impl Measured {
             return Err(reason);
         }
         let Some(kind) = self.kind().filter(|kind| into.takes(*kind)) else {
-            return Err(format!("which have the type {}", self.type_name));
+            let cure = if self.kind().is_some() { " (quorum keys take only strings)" } else { "" };
+            return Err(format!("which have the type {}{cure}", self.type_name));
         };
         let is_too_long =
             if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
@@ -198,17 +201,7 @@ async fn types(redis: &Redis, keys: &[Bytes]) -> Result<Vec<Measured>, Error> {
 
 /// Returns the length of each string and the element count of each collection, and 0 for other types.
 async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Error> {
-    let command = |found: &Measured| -> Option<&[u8]> {
-        match found.kind()? {
-            Kind::STRING => Some(b"STRLEN"),
-            Kind::HASH => Some(b"HLEN"),
-            Kind::LIST => Some(b"LLEN"),
-            Kind::SET => Some(b"SCARD"),
-            Kind::SORTED_SET => Some(b"ZCARD"),
-            Kind::STREAM => Some(b"XLEN"),
-            _ => None,
-        }
-    };
+    let command = |found: &Measured| Some(RedisType::of(found.kind()?)?.count.as_bytes());
     let commands: Vec<_> = keys.iter().filter_map(|found| Some(vec![command(found)?, &found.key])).collect();
     let mut replies = redis.ask_all(&commands).await?.into_iter();
     let count = |found: &&mut Measured| match command(found).and_then(|_| replies.next()) {
@@ -307,6 +300,7 @@ async fn add_pending(source: &Source, measured: &mut [Measured], into: Keyspace)
     for (found, reply) in streams.into_iter().zip(replies) {
         // If the key has changed or may not be read, the later read of its value reports that.
         let groups: Vec<HashMap<String, Reply>> = redis.peer.parse(reply).unwrap_or_default();
+        found.has_groups = !groups.is_empty();
         for count in groups.into_iter().filter_map(|mut group| group.remove("pending")) {
             found.pending = found.pending.saturating_add(redis.peer.parse(count)?);
         }

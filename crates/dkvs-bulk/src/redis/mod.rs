@@ -1,9 +1,9 @@
-//! `import redis://…`: copies the keys of a running Redis, or checks whether they would fit.
+//! Moves keys from and to a running Redis.
 //!
 //! ```text
-//!   topology ──> SCAN ──> measure ─┬─> read ──> import ──> the cluster
-//!   each master           type,    └─> check ──> a verdict
-//!                         length
+//!   SCAN ────────────┬─> measure ─┬─> read ──> destination ──> the cluster ──> rebuild ──> Redis
+//!   listener: names ─┘   type,    └─> check ──> a verdict
+//!   of changed keys      length
 //! ```
 //!
 //! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each stage pipelines
@@ -13,16 +13,26 @@
 //! The source is often nearly full. So no pipeline requests more bytes than the `budget` allows, and a longer key is
 //! read in `pieces`.
 
-// The two operations.
+// The operations.
 mod check;
+mod export;
+mod follow;
 mod import;
 
-// What they share: the servers to scan, and what becomes of each key.
+// Their parts.
 mod caveats;
 mod destination;
 mod left_out;
-mod resume;
+mod limits;
+mod listener;
+mod rebuild;
+mod routes;
+mod single_keys;
+
+// What is known of a Redis.
+mod sources;
 mod topology;
+mod types;
 
 // The reads from one server.
 mod budget;
@@ -44,6 +54,8 @@ mod url;
 
 pub use self::check::check_redis;
 pub use self::connection::RedisServer;
-pub use self::import::import_redis;
+pub use self::export::export_redis;
+pub use self::follow::import_redis;
+pub use self::import::ImportOptions;
 pub use self::socket::TlsFiles;
 pub use self::url::RedisUrl;

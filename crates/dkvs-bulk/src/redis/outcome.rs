@@ -5,7 +5,7 @@ use std::time::Instant;
 use dkvs::register::Kind;
 use dkvs::{Bytes, EXPIRES_MAX, WallMs};
 
-use super::destination::Keyspace;
+use super::limits::Keyspace;
 use crate::large::Payload;
 
 /// What `PTTL` replies for a key that does not exist.

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::terminal::{escaped, one_line};
 
 pub(super) const MOVING: &str =
-    "slots of this Redis Cluster are moving, so keys could be missed: import when resharding is over";
+    "slots of this Redis Cluster are moving, so keys could be missed: try again when resharding is over";
 
 pub(super) const STALE: &str = "it is a replica that has lost its master, and may lack keys: import from the master, \
                                 or promote it with REPLICAOF NO ONE";
@@ -70,6 +70,14 @@ impl Peer {
             None => self.parse(reply).map(Some),
             Some(reason) if reason.starts_with("WRONGTYPE") => Ok(None),
             Some(_) => Err(self.unreadable(key, &[reply])),
+        }
+    }
+
+    /// The result of a command that must succeed.
+    pub(super) fn expect<A: FromReply>(&self, reply: Reply) -> Result<A, Error> {
+        match error_in(&reply) {
+            Some(reason) => Err(self.failed(&reason)),
+            None => self.parse(reply),
         }
     }
 

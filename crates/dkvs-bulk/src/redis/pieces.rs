@@ -11,10 +11,11 @@ use dkvs::register::Kind;
 use dkvs_commands::{Element, EntryId, StreamElement};
 
 use super::budget::Budget;
-use super::destination::Keyspace;
+use super::limits::Keyspace;
 use super::replies::Replies;
 use super::source::Source;
 use super::stream::{ReceivedEntry, read_entry};
+use super::types::RedisType;
 use crate::error::Error;
 
 /// The approximate maximum that RESP adds to an element, including the digits of a score.
@@ -129,19 +130,15 @@ impl Pieces {
     pub(super) fn command(&self) -> Vec<Bytes> {
         let key = self.key.clone();
         let number = |number: usize| Bytes::from(number.to_string());
-        let scan = match self.kind {
-            Kind::HASH => "HSCAN",
-            Kind::SET => "SSCAN",
-            Kind::SORTED_SET => "ZSCAN",
+        let name = RedisType::of_read(self.kind).piece.into();
+        match self.kind {
+            Kind::LIST => vec![name, key, number(self.cursor), number(self.cursor + self.count - 1)],
             Kind::STREAM => {
                 let first = String::from(self.next_id).into();
-                return vec!["XRANGE".into(), key, first, "+".into(), "COUNT".into(), number(self.count)];
+                vec![name, key, first, "+".into(), "COUNT".into(), number(self.count)]
             }
-            _ => {
-                return vec!["LRANGE".into(), key, number(self.cursor), number(self.cursor + self.count - 1)];
-            }
-        };
-        vec![scan.into(), key, number(self.cursor), "COUNT".into(), number(self.count)]
+            _ => vec![name, key, number(self.cursor), "COUNT".into(), number(self.count)],
+        }
     }
 
     /// Reads the reply to [`command`](Self::command).

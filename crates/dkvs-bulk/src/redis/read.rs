@@ -17,8 +17,8 @@ use dkvs::register::Kind;
 use dkvs_commands::Element;
 use dkvs_resp::Reply;
 
-use super::destination::Keyspace;
 use super::left_out::CHANGED;
+use super::limits::Keyspace;
 use super::measure::Measured;
 use super::outcome::Outcome;
 use super::peer::{Peer, error_in};
@@ -26,6 +26,7 @@ use super::pieces::{Received, Walk};
 use super::replies::{Replies, ReplyStart};
 use super::source::Source;
 use super::stream::{StreamReader, read_stream};
+use super::types::RedisType;
 use crate::error::Error;
 use crate::large::{Collector, Keep};
 use crate::terminal::key_text;
@@ -58,18 +59,6 @@ pub(super) async fn read(source: &Source, keys: &[Wanted], into: Keyspace) -> Re
         }
     }
     Ok(outcomes)
-}
-
-/// The command that fetches a value of this type at once.
-pub(super) fn whole_value(key: &[u8], kind: Kind) -> Vec<&[u8]> {
-    match kind {
-        Kind::HASH => vec![b"HGETALL", key],
-        Kind::LIST => vec![b"LRANGE", key, b"0", b"-1"],
-        Kind::SET => vec![b"SMEMBERS", key],
-        Kind::SORTED_SET => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
-        Kind::STREAM => vec![b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"],
-        _ => vec![b"GET", key],
-    }
 }
 
 /// Reads the keys, in as many pipelines as Redis needs to stay within its memory budget for replies.
@@ -106,7 +95,7 @@ async fn read_whole(
     let mut commands = Vec::<Vec<&[u8]>>::new();
     for Wanted { found: Measured { key, .. }, kind } in keys {
         commands.push(if guard == Guard::Watch { vec![b"WATCH", key] } else { vec![b"MULTI"] });
-        commands.extend([whole_value(key, *kind), vec![b"PTTL", key]]);
+        commands.extend([RedisType::of_read(*kind).whole(key), vec![b"PTTL", key]]);
         if guard == Guard::Watch {
             commands.push(vec![b"MULTI"]);
         }
@@ -180,7 +169,7 @@ async fn value_and_expiry(
     let ran_at = Instant::now();
     let outcome = match wanted.kind {
         Kind::STRING => string(replies, key, into).await?,
-        Kind::STREAM => Box::pin(read_stream(replies, key, into)).await?,
+        Kind::STREAM => Box::pin(read_stream(replies, key, into, wanted.found.has_groups)).await?,
         kind => collection(replies, key, kind, into).await?,
     };
     Ok(outcome.expiring(ran_at, read_ttl_ms(replies, key).await?))
@@ -301,7 +290,7 @@ async fn collection_in_pieces(
 /// Reads a stream's entries in pieces, and then its consumer groups in one reply, because `WATCH` does not notice
 /// changes of groups.
 async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> Result<Outcome, Error> {
-    let mut stream = StreamReader::new(into);
+    let mut stream = StreamReader::new(into, found.has_groups);
     let take = |part: Received<'_>| match part {
         Received::Entry(entry) => stream.push_entry(entry),
         Received::Element(_) => unreachable!("streams have only entries"),

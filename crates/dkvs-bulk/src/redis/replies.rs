@@ -10,6 +10,7 @@ use dkvs_resp::Reply;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};
 
 use super::peer::Peer;
+use super::types::RedisType;
 use crate::error::Error;
 
 /// Longest status or error.
@@ -116,7 +117,7 @@ impl<'a> Replies<'a> {
         len_max: usize,
         mut take: impl FnMut(Element<'_>) -> Result<(), Error>,
     ) -> Result<usize, Error> {
-        let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
+        let width = RedisType::of_read(kind).width();
         if !words.is_multiple_of(width) {
             return Err(self.peer.bad_reply());
         }

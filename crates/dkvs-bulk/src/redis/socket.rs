@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore};
 
 use super::url::RedisUrl;
 use crate::error::Error;
@@ -40,6 +40,8 @@ pub(super) struct RedisSocket {
 }
 
 pub(super) struct Certificates {
+    /// The host that the user has named. All nodes of a Redis Cluster may share its certificate.
+    seed_host: String,
     /// The trusted certificate authorities. `None` for the system's.
     authorities: Option<Vec<CertificateDer<'static>>>,
     client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
@@ -47,13 +49,23 @@ pub(super) struct Certificates {
 
 impl RedisSocket {
     pub(super) async fn open(url: &RedisUrl, certificates: &Certificates) -> io::Result<Self> {
+        match Self::open_as(&url.host, url, certificates).await {
+            Err(error) if certificate_error(&error).is_some() && url.host != certificates.seed_host => {
+                Self::open_as(&certificates.seed_host, url, certificates).await.or(Err(error))
+            }
+            opened => opened,
+        }
+    }
+
+    /// Expects a certificate for `name`.
+    async fn open_as(name: &str, url: &RedisUrl, certificates: &Certificates) -> io::Result<Self> {
         let tcp = TcpStream::connect((url.host.as_str(), url.port)).await?;
         tcp.set_nodelay(true)?;
         SockRef::from(&tcp).set_tcp_keepalive(&KEEPALIVE)?;
         if !url.is_tls {
             return Ok(Self::of(tcp));
         }
-        let name = ServerName::try_from(url.host.clone()).map_err(io::Error::other)?;
+        let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(certificates.config()?));
         Ok(Self::of(connector.connect(name, tcp).await?))
     }
@@ -65,7 +77,7 @@ impl RedisSocket {
 }
 
 impl Certificates {
-    pub(super) fn read(files: &TlsFiles) -> Result<Self, Error> {
+    pub(super) fn read(files: &TlsFiles, seed_host: &str) -> Result<Self, Error> {
         let authorities = files.cacert.as_deref().map(|path| pem(path, "certificate")).transpose()?;
         let client = match (&files.cert, &files.cert_key) {
             (Some(cert), Some(key)) => {
@@ -73,7 +85,7 @@ impl Certificates {
             }
             _ => None,
         };
-        Ok(Self { authorities, client })
+        Ok(Self { seed_host: seed_host.into(), authorities, client })
     }
 
     fn config(&self) -> io::Result<ClientConfig> {
@@ -105,6 +117,43 @@ impl Certificates {
             None => Ok(config.with_no_client_auth()),
         }
     }
+}
+
+/// Why a connection has failed. A refused certificate gets its cure.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other errors are rare, and rustls words them")]
+pub(super) fn explained(error: &io::Error, url: &RedisUrl) -> String {
+    use CertificateError as Refusal;
+    let Some(refusal) = certificate_error(error) else { return error.to_string() };
+    let host = &url.host;
+    let reason = match refusal {
+        Refusal::UnknownIssuer | Refusal::BadSignature => {
+            "comes from an authority that is not trusted; name the certificate of its authority with --cacert".into()
+        }
+        Refusal::NotValidForNameContext { presented, .. } if !presented.is_empty() => {
+            // rustls words each like `DnsName("example.com")`.
+            let names = presented.iter().map(|name| name.split_once('(').map_or(&**name, |(_, name)| name));
+            let names = Vec::from_iter(names.map(|name| name.trim_matches(['"', ')']))).join(", ");
+            format!("is for {names}, and not for {host}; use such a name in the URL")
+        }
+        Refusal::NotValidForName | Refusal::NotValidForNameContext { .. } => {
+            format!("names no host, because a common name does not count; issue one with {host} in its subjectAltName")
+        }
+        Refusal::Expired | Refusal::ExpiredContext { .. } => "has expired; renew it, or set this machine's clock".into(),
+        Refusal::NotValidYet | Refusal::NotValidYetContext { .. } => "is not valid yet; set this machine's clock".into(),
+        Refusal::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
+            "is that of an authority (CA:TRUE), and not of a server; issue one with CA:FALSE and a subjectAltName".into()
+        }
+        Refusal::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
+            format!("is of X.509 version 1, which cannot name hosts; issue one with {host} in its subjectAltName")
+        }
+        other => format!("is refused: {other}"),
+    };
+    format!("its certificate {reason}")
+}
+
+fn certificate_error(error: &io::Error) -> Option<&CertificateError> {
+    let rustls::Error::InvalidCertificate(error) = error.get_ref()?.downcast_ref()? else { return None };
+    Some(error)
 }
 
 /// Reads a file that must have at least one `T`. Otherwise the mistake would only show as a failed handshake.

@@ -39,6 +39,8 @@ pub(super) struct Source {
     pub(super) redis: Redis,
     /// The reply to `INFO` when the scan began.
     pub(super) info: Info,
+    /// The reply at the last [refresh](Self::refresh).
+    pub(super) latest: Info,
     pub(super) settings: Settings,
     budget: Cell<Option<(Instant, Budget)>>,
     /// A cap on the window, learned from closed connections, for limits that Redis enforces but does not report.
@@ -49,8 +51,10 @@ pub(super) struct Source {
 impl Source {
     /// Fails if the scan would make Redis evict keys, however little it requests at a time.
     pub(super) async fn new(redis: Redis) -> Result<Self, Error> {
+        let info = Info::of(&redis, "all").await?;
         let source = Self {
-            info: Info::of(&redis, "default").await?,
+            latest: info.clone(),
+            info,
             settings: Settings::of(&redis).await?,
             redis,
             budget: Cell::new(None),
@@ -80,12 +84,36 @@ impl Source {
         Ok(Budget { window_len: budget.window_len.min(self.window_len_max), ..budget })
     }
 
+    /// Switches the database. Hosted services with a single database may refuse `SELECT`, so it is sent only if the
+    /// database changes.
+    pub(super) async fn select(&mut self, database: i64) -> Result<(), Error> {
+        if std::mem::replace(&mut self.redis.peer.url.database, database) == database {
+            return Ok(());
+        }
+        self.retry(async |source| source.redis.ask(&[b"SELECT", database.to_string().as_bytes()]).await).await
+    }
+
     /// The next page of the selected database. `cursor` begins as `Some(0)`, and is `None` after the last page.
     pub(super) async fn next_page(&mut self, cursor: &mut Option<u64>) -> Result<Option<Vec<Bytes>>, Error> {
         let Some(from) = *cursor else { return Ok(None) };
         let (next, keys) = self.retry(async |source| source.scan(from).await).await?;
         *cursor = (next != 0).then_some(next);
         Ok(Some(keys))
+    }
+
+    /// Those of the keys that the selected database lacks.
+    pub(super) async fn absent(&mut self, keys: &[Bytes]) -> Result<Vec<Bytes>, Error> {
+        let mut absent = Vec::new();
+        for keys in keys.chunks(SCAN_COUNT_MAX) {
+            let commands = Vec::from_iter(keys.iter().map(|key| vec![&b"TYPE"[..], key]));
+            let types = self.retry(async |source| source.redis.ask_all(&commands).await).await?;
+            for (key, name) in keys.iter().zip(types) {
+                if self.redis.peer.of_key::<String>(key, name)?.is_some_and(|name| name == "none") {
+                    absent.push(key.clone());
+                }
+            }
+        }
+        Ok(absent)
     }
 
     /// The next cursor, and some keys.
@@ -144,19 +172,13 @@ impl Source {
         tokio::join!(work, ping).0
     }
 
-    /// The server's total of evicted keys when the scan began.
-    pub(super) fn evicted_keys(&self) -> Option<u64> {
-        self.info.number("evicted_keys")
-    }
-
-    /// Ends the scan, and returns the number of keys that Redis has evicted since its total was `before`.
-    pub(super) async fn finish(mut self, before: Option<u64>) -> Result<u64, Error> {
-        let now = self.retry(async |source| Info::of(&source.redis, "default").await).await?;
-        if now.text("master_link_status") == Some("down") {
+    /// Fetches the latest `INFO`.
+    pub(super) async fn refresh(&mut self) -> Result<(), Error> {
+        self.latest = self.retry(async |source| Info::of(&source.redis, "all").await).await?;
+        if self.latest.text("master_link_status") == Some("down") {
             return Err(self.redis.peer.failed(STALE));
         }
-        let evicted = now.number("evicted_keys").zip(before);
-        Ok(evicted.map_or(0, |(now, before)| now.saturating_sub(before)))
+        Ok(())
     }
 
     async fn reconnect(&mut self) -> Result<(), Error> {

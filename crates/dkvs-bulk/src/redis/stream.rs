@@ -8,9 +8,9 @@ use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
 use dkvs_core::register::ELEMENT_LEN_MAX;
 
-use super::destination::Keyspace;
 use super::from_reply::FromReply;
-use super::left_out::{CHANGED, LONG_NAME};
+use super::left_out::{CHANGED, HIDDEN_GROUPS, LONG_NAME};
+use super::limits::Keyspace;
 use super::outcome::Outcome;
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
@@ -35,6 +35,8 @@ pub(super) struct StreamReader {
     /// Whether the entries were pushed before the `XINFO` reply. That command then has a `COUNT`, which limits each
     /// list in its reply.
     has_entries: bool,
+    /// Whether `XINFO GROUPS` has listed groups, and the reply has had no place for them so far.
+    lacks_groups: bool,
     /// Whether the result is inconsistent: `COUNT` has cut off pending entries, or the number of entries differs from
     /// the `length` in the reply.
     is_torn: bool,
@@ -47,8 +49,9 @@ pub(super) async fn read_stream(
     replies: &mut Replies<'_>,
     key: &[u8],
     into: Keyspace,
+    has_groups: bool,
 ) -> Result<Outcome, Error> {
-    match StreamReader::new(into).read_reply(replies, key).await? {
+    match StreamReader::new(into, has_groups).read_reply(replies, key).await? {
         // One reply can be inconsistent only if this server does not treat `COUNT 0` as all entries. Failing is better
         // than losing some.
         Outcome::Torn => Err(replies.peer.bad_reply()),
@@ -73,9 +76,17 @@ pub(super) async fn read_entry(replies: &mut Replies<'_>) -> Result<ReceivedEntr
 }
 
 impl StreamReader {
-    pub(super) fn new(into: Keyspace) -> Self {
+    pub(super) fn new(into: Keyspace, has_groups: bool) -> Self {
         let collector = StreamCollector::new(Keep::Elements);
-        Self { into, collector, entries: 0, has_entries: false, is_torn: false, misfit: None }
+        Self {
+            into,
+            collector,
+            entries: 0,
+            has_entries: false,
+            lacks_groups: has_groups,
+            is_torn: false,
+            misfit: None,
+        }
     }
 
     pub(super) fn push_entry(&mut self, entry: ReceivedEntry) -> Result<(), Error> {
@@ -107,6 +118,7 @@ impl StreamReader {
         self.stream(replies, words / 2).await?;
         match self.misfit {
             Some(reason) => Ok(Outcome::Misfit(reason)),
+            None if self.lacks_groups => Ok(Outcome::Misfit(HIDDEN_GROUPS.into())),
             None if self.is_torn => Ok(Outcome::Torn),
             None => match self.collector.finish() {
                 Ok(value) => Ok(Outcome::Value(value, None)),
@@ -132,6 +144,7 @@ impl StreamReader {
                     }
                 }
                 "groups" => {
+                    self.lacks_groups = false;
                     for _ in 0..begin_array(replies).await? {
                         self.group(replies).await?;
                     }
@@ -305,7 +318,7 @@ mod tests {
 
     async fn content(reply: &str) -> Result<Outcome, Error> {
         let peer = Peer::new(RedisUrl::read("redis://redis.invalid").unwrap());
-        read_stream(&mut Replies::new(&peer, &mut reply.as_bytes()), b"k", Keyspace::Registers).await
+        read_stream(&mut Replies::new(&peer, &mut reply.as_bytes()), b"k", Keyspace::Registers, true).await
     }
 
     #[tokio::test]
@@ -332,6 +345,12 @@ mod tests {
         }
         reply[1] = json!(2);
         assert!(content(&encoded(&reply)).await.is_err(), "an entry is missing");
+    }
+
+    #[tokio::test]
+    async fn a_stream_whose_groups_are_not_in_the_reply_is_left_out() {
+        let reply = encoded(&json!(["length", 0, "last-generated-id", "3-0", "entries", []]));
+        assert!(matches!(content(&reply).await, Ok(Outcome::Misfit(reason)) if reason == HIDDEN_GROUPS));
     }
 
     #[tokio::test]

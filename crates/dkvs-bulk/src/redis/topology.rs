@@ -1,25 +1,19 @@
-//! Finds the servers and databases that have the keys of a Redis.
+//! Finds the servers that have the keys of a Redis.
 //!
 //! A node of a Redis Cluster has only the keys of its slots, so all masters are scanned. A key that migrates between
 //! them could be missed, so the slots must be the same before and after.
 
 use std::net::IpAddr;
 
-use dkvs_resp::Reply;
+use dkvs_resp::{SLOTS, key_slot};
 
 use super::connection::{Redis, RedisServer};
-use super::info::Info;
 use super::peer::{MOVING, STALE, error_in, failed};
 use super::url::RedisUrl;
 use crate::error::Error;
 
-/// Slots of a Redis Cluster.
-const SLOTS: u32 = 16_384;
-
-/// The most databases that are tried with `SELECT` if a server does not list them.
-const DATABASES_TRIED: i64 = 1_024;
-
 /// The servers that together have all keys.
+#[derive(Clone)]
 pub(super) struct Topology {
     seed: RedisServer,
     /// `None` for a single server.
@@ -27,7 +21,7 @@ pub(super) struct Topology {
 }
 
 /// A master of a Redis Cluster.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Master {
     slots: Vec<(u32, u32)>,
     id: String,
@@ -44,8 +38,6 @@ impl Topology {
         if !topology.is_cluster() {
             check_standalone(&redis).await?;
         }
-        drop(redis);
-        topology.check_slots().await?;
         Ok(topology)
     }
 
@@ -58,9 +50,13 @@ impl Topology {
         self.masters.as_ref().map_or(1, Vec::len)
     }
 
-    /// The slots of each master.
-    pub(super) fn slots(&self) -> Vec<Vec<(u32, u32)>> {
-        self.masters.iter().flatten().map(|master| master.slots.clone()).collect()
+    /// The index of the server that has this key.
+    pub(super) fn owner(&self, key: &[u8]) -> usize {
+        let Some(masters) = &self.masters else { return 0 };
+        let slot = u32::from(key_slot(key));
+        let has_slot =
+            |master: &Master| master.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+        masters.iter().position(has_slot).unwrap_or(0)
     }
 
     /// Connects to the server with this index. A master's id is verified, because a load balancer's address may lead to
@@ -79,12 +75,7 @@ impl Topology {
         }
         for candidate in candidates {
             let redis = candidate.connect().await?;
-            let theirs = masters(&redis).await?.unwrap_or_default();
-            // Every master is asked for the slots, because only the two ends of a migration know of it.
-            if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {
-                return Err(redis.peer.failed(MOVING));
-            }
-            if theirs.iter().any(|master| master.is_myself && master.id == *id) {
+            if self.is_master(server, &redis).await? {
                 return Ok(redis);
             }
         }
@@ -95,33 +86,24 @@ impl Topology {
         Err(failed(&self.seed.url, &reason))
     }
 
-    /// Fails if a slot has moved, or is moving.
-    pub(super) async fn check_slots(&self) -> Result<(), Error> {
-        for server in 0..self.masters.as_ref().map_or(0, Vec::len) {
-            self.connect(server).await?;
+    /// Fails if a slot has moved or is moving, or if this server has lost its role.
+    pub(super) async fn check(&self, server: usize, redis: &Redis) -> Result<(), Error> {
+        if self.is_master(server, redis).await? {
+            return Ok(());
         }
-        Ok(())
+        Err(redis.peer.failed("it is no longer a master of its cluster: try again after the failover"))
     }
-}
 
-/// The databases that have keys. Before and afterwards, database 0 is selected.
-pub(super) async fn databases(redis: &Redis, info: &Info) -> Result<Vec<i64>, Error> {
-    let mut databases = Vec::from_iter(info.databases());
-    if !databases.is_empty() {
-        return Ok(databases);
-    }
-    // There is no key, or `INFO` does not list them.
-    let select = async |database: i64| redis.reply_to(&[b"SELECT", database.to_string().as_bytes()]).await;
-    for database in 0..DATABASES_TRIED {
-        if database > 0 && select(database).await? != Reply::OK {
-            break;
+    /// Whether the connection leads to the server with this index. Fails if that knows other slots.
+    async fn is_master(&self, server: usize, redis: &Redis) -> Result<bool, Error> {
+        let Some(ours) = &self.masters else { return Ok(true) };
+        let theirs = masters(redis).await?.unwrap_or_default();
+        // Every master is asked for the slots, because only the two ends of a migration know of it.
+        if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {
+            return Err(redis.peer.failed(MOVING));
         }
-        if redis.size().await? != Some(0) {
-            databases.push(database);
-        }
+        Ok(theirs.iter().any(|master| master.is_myself && master.id == ours[server].id))
     }
-    select(0).await?;
-    Ok(databases)
 }
 
 /// The masters of the server's cluster, in the order of their slots. `None` if it reports no cluster.

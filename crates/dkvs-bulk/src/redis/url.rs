@@ -93,14 +93,14 @@ impl RedisUrl {
         Some(Self { host, port, database, names_database, is_tls, user, password })
     }
 
-    /// The URL of a database, for a command that the user is to type. A placeholder stands for the login.
-    pub(super) fn example(&self, database: i64) -> String {
+    /// The URL for a command that the user is to type. A placeholder stands for the login.
+    pub(super) fn example(&self) -> String {
         let login = match (&self.user, &self.password) {
             (_, None) => "://",
             (None, Some(_)) => "://:PASSWORD@",
             (Some(_), Some(_)) => "://USER:PASSWORD@",
         };
-        Self { database, ..self.clone() }.to_string().replacen("://", login, 1)
+        self.to_string().replacen("://", login, 1)
     }
 }
 
@@ -118,10 +118,11 @@ impl fmt::Display for RedisUrl {
         let Self { host, port, database, .. } = self;
         let scheme = if self.is_tls { "rediss" } else { "redis" };
         if host.contains(':') {
-            write!(f, "{scheme}://[{host}]:{port}/{database}")
+            write!(f, "{scheme}://[{host}]:{port}")?;
         } else {
-            write!(f, "{scheme}://{host}:{port}/{database}")
+            write!(f, "{scheme}://{host}:{port}")?;
         }
+        if self.names_database { write!(f, "/{database}") } else { Ok(()) }
     }
 }
 

@@ -1,11 +1,17 @@
-//! Restores whole bundles, each atomically.
+//! Restores bundles. A whole one is replaced atomically, and selected keys are patched.
+
+use std::sync::Arc;
+
+use dkvs::Bytes;
 
 use super::Restore;
 use super::compare::Effect;
 use super::key::Pass;
 use super::merge::Merge;
 use super::tally::Tally;
-use crate::bundle::{self, BundleCollector, BundleLines, Difference, IncomingBundle, OutgoingBundle};
+use crate::bundle::{
+    self, BundleCollector, BundleLines, Difference, IncomingBundle, OutgoingBundle, Patcher,
+};
 use crate::error::{Error, is_refusal};
 use crate::format::{Holds, Name, Section, number_of};
 use crate::terminal::{Progress, grouped, note};
@@ -16,15 +22,11 @@ impl Restore {
     pub(super) async fn check_bundles(&self) -> Result<(), Error> {
         let saved = self.summary.databases.keys().copied().filter(|db| Section::Registers(*db).is_bundle());
         let saved: Vec<_> = saved.filter(|db| self.has(Section::Registers(*db))).collect();
-        if saved.iter().any(|db| self.covers_bundle(*db)) {
+        if !saved.is_empty() {
             self.cluster.require_bundles().await.map_err(Error::of_registers)?;
         }
         let in_use = self.bundles_in_use().await?;
-        if self.prefix.is_some() && !(saved.is_empty() && in_use.is_empty()) {
-            note(
-                "--prefix leaves out the databases that are bundles: each is restored only as a whole, with --db",
-            );
-        } else if !self.summary.header.with_bundles && in_use.iter().any(|db| !saved.contains(db)) {
+        if !self.summary.header.with_bundles && in_use.iter().any(|db| !saved.contains(db)) {
             note(
                 "the file is of an older release, which has no bundles, so those of the cluster stay as they are",
             );
@@ -45,7 +47,8 @@ impl Restore {
         let mut keys = 0;
         while let Some((name, holds)) = merge.next_bundled().await? {
             if let Holds::Register(line) = holds
-                && self.covers_bundle(line.db)
+                && self.has(Section::Registers(line.db))
+                && self.selection.has(&name.key)
             {
                 lines.push(name.key, line).await.map_err(|error| error.into_error(bad))?;
                 keys += 1;
@@ -56,12 +59,17 @@ impl Restore {
         // A bundle that only the cluster has is restored as an empty one, if the export has searched for bundles.
         if self.summary.header.with_bundles && pass != Pass::Fill {
             for db in self.bundles_in_use().await? {
-                if self.covers_bundle(db) && bundles.iter().all(|saved| saved.db != db) {
-                    bundles.push(BundleCollector::new(db, pass.keep(), self.cluster.now()).finish().await?);
+                if bundles.iter().all(|saved| saved.db != db) {
+                    bundles.push(
+                        BundleCollector::new(db, pass.keep(), self.cluster.now(), bundles.len())
+                            .finish()
+                            .await?,
+                    );
                 }
             }
         }
-        for saved in bundles {
+        progress.clear();
+        for saved in bundles.into_iter().map(Arc::new) {
             match self.visit_bundle(&saved, pass, tally).await {
                 Ok(visited) => *tally = visited,
                 Err(Error::Cluster(error)) if is_refusal(&error) => {
@@ -76,10 +84,6 @@ impl Restore {
         Ok(())
     }
 
-    pub(super) fn covers_bundle(&self, db: u8) -> bool {
-        self.prefix.is_none() && self.has(Section::Registers(db))
-    }
-
     /// The cluster's bundles that have keys and that `--db` selects.
     async fn bundles_in_use(&self) -> Result<Vec<u8>, Error> {
         if self.summary.header.registers_left_out {
@@ -90,20 +94,40 @@ impl Restore {
     }
 
     /// Restores one bundle. Returns a copy of `before` with the bundle's keys added, so that a failed write adds none.
-    async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass, before: &Tally) -> Result<Tally, Error> {
+    async fn visit_bundle(
+        &self,
+        saved: &Arc<IncomingBundle>,
+        pass: Pass,
+        before: &Tally,
+    ) -> Result<Tally, Error> {
+        let selects = |name: &[u8]| self.selection.has(name);
         let mut found = OutgoingBundle::open(&self.cluster, saved.db).await?;
+        found.selects = &selects;
+        let is_patched = self.selection.is_partial() && pass != Pass::Plan;
+        let patcher = is_patched.then(|| Patcher::new(&self.cluster));
+        let mut patch = patcher.as_ref().map(|patcher| patcher.begin(saved.clone()));
         let mut tally = before.clone();
         tally.gone += saved.expired;
-        let count = |key, difference| {
+        let visit = async |key: Bytes, difference, value| {
             let effect = match difference {
                 Difference::Same => Effect::Same,
-                Difference::Changed => Effect::Replace,
                 Difference::Missing => Effect::Add,
+                Difference::Changed | Difference::Extra if is_patched && pass == Pass::Fill => Effect::Kept,
+                Difference::Changed => Effect::Replace,
                 Difference::Extra => Effect::Delete,
             };
+            if let Some(patch) = &mut patch
+                && !matches!(effect, Effect::Same | Effect::Kept)
+            {
+                patch.push(key.clone(), value).await?;
+            }
             tally.count(Name::new(Section::Registers(saved.db), key), effect);
+            Ok(())
         };
-        bundle::compare(saved, &mut found, |saved, found| saved == found, count).await?;
+        bundle::compare(saved, &mut found, |saved, found| saved == found, visit).await?;
+        if let Some(patch) = &mut patch {
+            return patch.flush().await.map(|()| tally);
+        }
         match pass {
             _ if tally.changes() == before.changes() => {}
             Pass::Plan => {}

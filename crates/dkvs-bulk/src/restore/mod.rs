@@ -18,6 +18,7 @@ mod numbering;
 
 mod tally;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dkvs::register::DATABASES;
@@ -38,16 +39,17 @@ use crate::format::{Contents, Input, Section};
 use crate::terminal::{Progress, grouped, note, until_ctrl_c};
 use crate::verify::{MAY_LACK_KEYS, Summary};
 
-/// The keys to restore. A prefix excludes all bundles.
+/// The keys to restore. Without a prefix and names, these are all.
 pub struct Selection {
     pub prefix: Option<Bytes>,
+    pub names: BTreeSet<Bytes>,
     /// The number that a database had in the file's cluster.
     pub number: Option<u8>,
 }
 
 /// A verified file, and the cluster that it is restored to.
 pub struct Restore {
-    prefix: Option<Bytes>,
+    selection: Selection,
     /// The only section to restore, if the user has named a database.
     only: Option<Section>,
     new_numbering: Option<Numbering>,
@@ -56,24 +58,37 @@ pub struct Restore {
     cluster: Cluster,
 }
 
+impl Selection {
+    /// Whether it has only some keys of each database.
+    fn is_partial(&self) -> bool {
+        self.prefix.is_some() || !self.names.is_empty()
+    }
+
+    fn has(&self, key: &[u8]) -> bool {
+        !self.is_partial()
+            || self.prefix.as_ref().is_some_and(|prefix| key.starts_with(prefix))
+            || self.names.contains(key)
+    }
+}
+
 impl Restore {
     /// Verifies the file, and only then awaits `cluster`. The caller must give `cluster` a read quorum that finds all
     /// acknowledged writes.
     pub async fn open<E: From<Error>>(
         input: Input,
-        Selection { prefix, number }: Selection,
+        selection: Selection,
         cluster: impl Future<Output = Result<Cluster, E>>,
     ) -> Result<Self, E> {
         let archive = Archive::open(input).await?;
         let summary = archive.verify().await?;
-        let only = number.map(|number| section_of(number, &summary, prefix.is_some())).transpose()?;
+        let only = selection.number.map(|number| section_of(number, &summary)).transpose()?;
         if summary.header.registers_left_out && only.is_some_and(|only| only != Section::Keys) {
             return Err(archive
                 .bad("it was made without bundles and registers, so --db has nothing to restore")
                 .into());
         }
         let mut restore =
-            Self { prefix, only, new_numbering: None, archive, summary, cluster: cluster.await? };
+            Self { selection, only, new_numbering: None, archive, summary, cluster: cluster.await? };
         // This also replaces the view of an empty server, by which the cluster would have no items or bundles.
         restore.cluster.try_learn_time().await;
         restore.check_registers().await?;
@@ -90,9 +105,9 @@ impl Restore {
         let mut plan = Tally::default();
         until_ctrl_c(self.walk(Pass::Plan, &mut plan)).await?;
         plan.check_none_refused()?;
-        if plan.keys() == 0 && (self.prefix.is_some() || self.only.is_some()) {
+        if plan.keys() == 0 && (self.selection.is_partial() || self.only.is_some()) {
             return Err(Error::NotChanged(
-                "no key of the file or the cluster matches: check --prefix and --db".into(),
+                "no key of the file or the cluster matches: check --key, --prefix and --db".into(),
             ));
         }
         Ok(plan)
@@ -192,9 +207,7 @@ impl Restore {
             Section::Registers(_) => false,
         };
         let key = ItemName::of(&name.key).map_or(&name.key[..], |item| item.partition_key);
-        self.has(name.section())
-            && key.starts_with(self.prefix.as_deref().unwrap_or_default())
-            && (saved.is_some() || !may_be_missed)
+        self.has(name.section()) && self.selection.has(key) && (saved.is_some() || !may_be_missed)
     }
 
     /// The sections to list: those that may have keys and that the restore covers, in the order of the file.
@@ -244,12 +257,6 @@ impl Restore {
 }
 
 /// The section that `--db` selects.
-fn section_of(number: u8, summary: &Summary, has_prefix: bool) -> Result<Section, Error> {
-    match summary.header.keyspace(number).map(Section::of) {
-        Some(section) if has_prefix && section.is_bundle() => Err(Error::Usage(format!(
-            "database {number} is a bundle, which is restored only as a whole: leave out --prefix"
-        ))),
-        Some(section) => Ok(section),
-        None => Err(Error::Usage(NoDatabase.to_string())),
-    }
+fn section_of(number: u8, summary: &Summary) -> Result<Section, Error> {
+    summary.header.keyspace(number).map(Section::of).ok_or_else(|| Error::Usage(NoDatabase.to_string()))
 }

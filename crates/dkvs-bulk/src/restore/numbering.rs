@@ -28,7 +28,7 @@ impl Restore {
     /// Decides whether the numbering changes.
     pub(super) async fn choose_numbering(&self) -> Result<Option<Numbering>, Error> {
         let header = &self.summary.header;
-        let is_full = self.prefix.is_none() && self.only.is_none() && !header.registers_left_out;
+        let is_full = !self.selection.is_partial() && self.only.is_none() && !header.registers_left_out;
         let has_low_numbers = self.summary.keyspaces().any(|keys| LOW_NUMBERS.contains(&header.number(keys)));
         let Some(saved) = header.numbering().filter(|_| is_full && has_low_numbers) else { return Ok(None) };
         let differs = self.cluster.decided_numbering().await? != saved;
@@ -56,7 +56,7 @@ impl Restore {
     /// Fails before the first write if some keys would end up without a number. Names the keys that get another one.
     pub(super) async fn check_numbers(&self) -> Result<(), Error> {
         let header = &self.summary.header;
-        for keyspace in self.summary.keyspaces().filter(|keyspace| self.writes_to(*keyspace)) {
+        for keyspace in self.summary.keyspaces().filter(|keyspace| self.has(Section::of(*keyspace))) {
             let in_file = header.number(keyspace);
             if self.numbering().number(keyspace).is_none() {
                 let reason = no_number(&self.cluster.client);
@@ -81,14 +81,6 @@ impl Restore {
             note(&format!("{name} has not confirmed the backup's numbers: look at 'dkvs-client status'"));
         }
         self.cluster.refresh().await
-    }
-
-    fn writes_to(&self, keyspace: Keyspace) -> bool {
-        if let Keyspace::Bundle(db) = keyspace {
-            self.covers_bundle(db)
-        } else {
-            self.has(Section::of(keyspace))
-        }
     }
 
     /// Fails if the change of the numbering would take its number from a bundle that has keys.

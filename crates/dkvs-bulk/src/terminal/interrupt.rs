@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use signal_hook::consts::SIGINT;
 use signal_hook::flag;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::Error;
 
@@ -29,6 +30,15 @@ pub async fn ctrl_c() {
         return std::future::pending().await;
     }
     is_pending.store(false, Ordering::SeqCst);
+}
+
+/// Waits for Ctrl-C or SIGTERM.
+pub(crate) async fn stop_signal() {
+    let Ok(mut terminate) = signal(SignalKind::terminate()) else { return ctrl_c().await };
+    tokio::select! {
+        () = ctrl_c() => {}
+        _ = terminate.recv() => {}
+    }
 }
 
 /// Runs `work`, and drops it at Ctrl-C.

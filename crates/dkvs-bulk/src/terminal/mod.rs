@@ -10,6 +10,7 @@ mod table;
 use std::io::{self, Write};
 
 pub use self::files::{check_path, read_file, read_limited};
+pub(crate) use self::interrupt::stop_signal;
 pub use self::interrupt::{INTERRUPTED_STATUS, ctrl_c, until_ctrl_c};
 pub(crate) use self::printable::ago;
 pub use self::printable::{

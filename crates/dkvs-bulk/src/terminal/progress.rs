@@ -68,6 +68,11 @@ impl Progress {
         self.bar.set_position(done);
     }
 
+    /// Removes the bar, so that another can take its line.
+    pub fn clear(&self) {
+        self.bar.finish_and_clear();
+    }
+
     /// Writes a line to stderr, above the bar.
     pub fn note(&self, text: &str) {
         self.bar.suspend(|| note(text));
@@ -76,6 +81,6 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        self.bar.finish_and_clear();
+        self.clear();
     }
 }

@@ -41,16 +41,17 @@ an interruption, run it again with --yes.
 
 Stop the programs that write these keys first. The restore goes key by key: it
 undoes a write that comes before it reaches the key, and keeps a later one. A
-bundle, which is a database from 0 to 31, is replaced in one step. --prefix
-leaves bundles out.
+bundle, which is a database from 0 to 31, is replaced in one step. With --key
+or --prefix, all other keys stay as they are, and their programs may go on.
 
-Without --db and --prefix, the Redis databases get the numbers that they had in
+A restore of everything gives the Redis databases the numbers that they had in
 the backup. If that changes the cluster's numbering, the restore says so, and
 needs the role admin.
 
 Examples:
   dkvs-client restore monday.gz --dry-run
   dkvs-client restore monday.gz --prefix user:
+  dkvs-client restore monday.gz --db 2 --key cart:17
   dkvs-client restore monday.gz --db 0 --yes";
 
 /// What to restore, and whether to ask.
@@ -60,7 +61,10 @@ pub(crate) struct RestoreOp {
     /// A backup or an export, or - for stdin
     #[arg(value_hint = ValueHint::FilePath)]
     pub(crate) file: PathBuf,
-    /// Restore only the keys, partition keys and registers that start with these bytes
+    /// Restore only the key or partition key with this name. It can be given several times
+    #[arg(long = "key", value_name = "NAME", value_parser = bytes())]
+    pub(crate) names: Vec<Bytes>,
+    /// Restore only the keys and partition keys that start with these bytes
     #[arg(long, value_parser = bytes())]
     pub(crate) prefix: Option<Bytes>,
     /// Restore only the database that had this number in the backup

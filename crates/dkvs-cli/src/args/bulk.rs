@@ -48,9 +48,17 @@ An export does not show a single moment. A key that changes meanwhile is in the
 file with its old or its new value. But each bundle, which is a database from
 0 to 31, is saved as it was at one moment.
 
+To a running Redis or Valkey:
+  Each of the databases 0 to 31 is copied to the same number, with all types,
+  times to live, and the groups of streams. A URL that ends with a number
+  copies only that database. Stop the clients of DKVS first.
+  If Redis has keys, the export needs --yes, and then deletes them.
+
 Examples:
   dkvs-client export all.jsonl
-  dkvs-client export all.jsonl.gz";
+  dkvs-client export all.jsonl.gz
+  dkvs-client export redis://127.0.0.1:6379
+  dkvs-client export redis://127.0.0.1:6379/2 --db 17";
 
 const IMPORT_HELP: &str = "\
 From a file of 'dkvs-client export':
@@ -67,35 +75,25 @@ From a file of 'dkvs-client export':
   An item has \"partition\" and \"sort\" in place of \"key\".
 
 From a running Redis or Valkey:
-  --check tells whether its keys and commands would fit, and how to import
-  them. It needs no cluster, and looks at all databases unless the URL names
-  one.
-  Strings, hashes, lists, sets, sorted sets and streams are copied with their
-  expiries, into the database with the same number unless --db names another.
-  A stream keeps its groups, consumers and pending entries.
-  Other types, strings over 64 MiB and collections over 1 GiB are named, and
-  the exit status is then 4.
-  With --db 100, strings become the keys of put and get, which take no other
-  type.
-  The value in Redis replaces the one in the cluster. A second run does not
-  delete keys that Redis has lost since. Any node of a Redis Cluster stands for
-  all its masters; the import fails if slots move meanwhile.
-  A bundle is replaced in one step. To change a bundle that has keys, the
-  import needs --yes.
-  The bundle stays as it is if any key would be left out, or if the database in
-  Redis is empty.
+  Each database is copied to the same number, with all types, times to live,
+  and the groups of streams. A URL that ends with a number copies only that
+  database. Any node of a Redis Cluster stands for all its masters.
+  Exit status 0 means that DKVS has what Redis has. To overwrite or delete keys
+  in DKVS, the import needs --yes. To do without something that it cannot copy,
+  it needs --allow-loss.
+  --follow then keeps copying what changes. Stop the clients of Redis, and press
+  Ctrl-C or send SIGTERM: it copies the last changes, and ends.
+  --check tells what would not fit, and what would differ. It needs no cluster.
 
 After an interruption, run the same command again. Importing a line twice
-changes nothing: the import reads the keys that the cluster has already, and
-goes on with the others. An import from Redis into a bundle goes on only if
-both runs have --resume.
+changes nothing.
 
 Examples:
   dkvs-client import all.jsonl
   dkvs-client import all.jsonl.gz
   zstd -dc all.jsonl.zst | dkvs-client import -
   dkvs-client import redis://127.0.0.1:6379 --check
-  dkvs-client import redis://127.0.0.1:6379/0
+  dkvs-client import redis://127.0.0.1:6379 --follow
   dkvs-client import rediss://:PASSWORD@HOST:6379/2 --db 5 --cacert ca.pem";
 
 /// Operations on all keys.
@@ -104,42 +102,10 @@ pub(crate) enum BulkOp {
     /// List keys, partition keys or the keys of a database
     #[command(after_help = KEYS_HELP)]
     Keys(KeysOp),
-    /// Write all keys, items and registers to a file of JSON lines
-    #[command(after_help = EXPORT_HELP)]
-    Export {
-        /// The file to write, or - for stdout
-        #[arg(value_hint = ValueHint::FilePath)]
-        file: PathBuf,
-        /// Write only the keys on this server's disk, also if it has left its cluster. Each has its latest value,
-        /// without times
-        #[arg(long, value_name = "HOST:PORT")]
-        from: Option<dkvs::ServerName>,
-        /// Go on with FILE.partial, which an interrupted export has left
-        #[arg(long)]
-        resume: bool,
-    },
+    /// Write all keys to a file of JSON lines, or to a running Redis
+    Export(ExportOp),
     /// Read keys and values from a file, or from a running Redis
-    #[command(after_help = IMPORT_HELP)]
-    Import {
-        #[arg(help = "A file, - for stdin, or redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DB]")]
-        #[arg(value_name = "FILE|URL", value_hint = ValueHint::FilePath)]
-        #[arg(value_parser = OsStringValueParser::new().try_map(Source::read))]
-        source: Source,
-        /// Copy from Redis into this database, instead of the one that the URL names
-        #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
-        db: Option<u8>,
-        /// Let an import from Redis replace a bundle that has keys, and delete those that Redis lacks
-        #[arg(long, conflicts_with = "check")]
-        yes: bool,
-        /// Keep the progress of an import into a bundle in this directory, and go on from there
-        #[arg(long, value_name = "DIR", conflicts_with = "check", value_hint = ValueHint::DirPath)]
-        resume: Option<PathBuf>,
-        /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not
-        #[arg(long, conflicts_with = "db")]
-        check: bool,
-        #[command(flatten)]
-        tls: TlsFiles,
-    },
+    Import(ImportOp),
     /// Save all data in a compressed file with a checksum
     #[command(after_help = BACKUP_HELP)]
     Backup {
@@ -156,6 +122,56 @@ pub(crate) enum BulkOp {
     },
     /// Fill an empty cluster from a backup, or roll a cluster back
     Restore(RestoreOp),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXPORT_HELP)]
+pub(crate) struct ExportOp {
+    #[arg(help = "A file, - for stdout, or redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DB]")]
+    #[arg(value_name = "FILE|URL", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = OsStringValueParser::new().try_map(Place::read))]
+    pub(crate) target: Place,
+    /// Write only the keys on this server's disk, also if it has left its cluster. Each has its latest value,
+    /// without times
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) from: Option<dkvs::ServerName>,
+    /// Go on with FILE.partial, which an interrupted export has left
+    #[arg(long)]
+    pub(crate) resume: bool,
+    /// Copy this database to Redis, instead of the one with the number in the URL
+    #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
+    pub(crate) db: Option<u8>,
+    /// Delete the keys that Redis has
+    #[arg(long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) tls: TlsFiles,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = IMPORT_HELP)]
+pub(crate) struct ImportOp {
+    #[arg(help = "A file, - for stdin, or redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DB]")]
+    #[arg(value_name = "FILE|URL", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = OsStringValueParser::new().try_map(Place::read))]
+    pub(crate) source: Place,
+    /// Copy from Redis into this database, instead of the one with the number in the URL
+    #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
+    pub(crate) db: Option<u8>,
+    /// Keep copying what changes in Redis, until Ctrl-C or SIGTERM
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// Overwrite the keys that differ from those of Redis, and delete those that Redis lacks
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// Do without what cannot be copied from Redis, such as the keys of modules
+    #[arg(long)]
+    pub(crate) allow_loss: bool,
+    /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not
+    #[arg(long, conflicts_with_all = ["db", "follow", "yes", "allow_loss"])]
+    pub(crate) check: bool,
+    #[command(flatten)]
+    pub(crate) tls: TlsFiles,
 }
 
 #[derive(Debug, clap::Args)]
@@ -192,26 +208,52 @@ pub(crate) struct TlsFiles {
 }
 
 impl BulkOp {
-    /// Refuses options that do not apply to the source of an import.
+    /// Refuses options that do not apply to the other end of an import or an export.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        let Self::Import { source, db, yes, resume, check, tls, .. } = self else { return Ok(()) };
-        let usage = |text: &str| Err(Failure::Usage(text.into()));
-        let url = if let Source::Redis(url) = source { Some(url) } else { None };
-        if url.is_none() && db.is_some() {
-            usage("--db applies only to an import from Redis: in a file, each line names its database")
-        } else if url.is_none() && *yes {
-            usage(
+        let mistake = match self {
+            Self::Import(op) => op.mistake().or_else(|| op.tls.mistake(&op.source)),
+            Self::Export(op) => op.mistake().or_else(|| op.tls.mistake(&op.target)),
+            Self::Keys(_) | Self::Backup { .. } | Self::Verify { .. } | Self::Restore(_) => None,
+        };
+        mistake.map_or(Ok(()), |text| Err(Failure::Usage(text.into())))
+    }
+}
+
+impl ImportOp {
+    fn mistake(&self) -> Option<&'static str> {
+        if matches!(self.source, Place::Redis(_)) {
+            None
+        } else if self.db.is_some() {
+            Some("--db applies only to an import from Redis: in a file, each line names its database")
+        } else if self.yes {
+            Some(
                 "--yes applies only to an import from Redis: to replace keys from a file, use 'dkvs-client restore'",
             )
-        } else if url.is_none() && resume.is_some() {
-            usage("--resume applies only to an import from Redis: that of a file goes on if you run it again")
-        } else if url.is_none() && *check {
-            usage("--check needs the URL of a Redis, such as redis://127.0.0.1:6379")
-        } else if !url.is_some_and(|url| url.is_tls) && (tls.cacert.is_some() || tls.cert.is_some()) {
-            usage("--cacert, --cert and --key apply only to a URL that begins with rediss://")
+        } else if self.check {
+            Some("--check needs the URL of a Redis, such as redis://127.0.0.1:6379")
         } else {
-            Ok(())
+            (self.follow || self.allow_loss)
+                .then_some("--follow and --allow-loss apply only to an import from Redis")
         }
+    }
+}
+
+impl ExportOp {
+    fn mistake(&self) -> Option<&'static str> {
+        if matches!(self.target, Place::Redis(_)) {
+            (self.from.is_some() || self.resume)
+                .then_some("--from and --resume apply only to an export to a file")
+        } else {
+            (self.db.is_some() || self.yes).then_some("--db and --yes apply only to an export to Redis")
+        }
+    }
+}
+
+impl TlsFiles {
+    fn mistake(&self, place: &Place) -> Option<&'static str> {
+        let is_tls = matches!(place, Place::Redis(url) if url.is_tls);
+        (!is_tls && (self.cacert.is_some() || self.cert.is_some()))
+            .then_some("--cacert, --cert and --key apply only to a URL that begins with rediss://")
     }
 }
 
@@ -221,18 +263,17 @@ impl From<&TlsFiles> for dkvs_bulk::TlsFiles {
     }
 }
 
-/// The origin of imported keys.
+/// Where an import reads, or an export writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
-    Stdin,
+pub(crate) enum Place {
+    /// A file, or `-` for stdin or stdout.
     File(PathBuf),
     Redis(RedisUrl),
 }
 
-impl Source {
+impl Place {
     fn read(argument: OsString) -> Result<Self, String> {
         match argument.to_str() {
-            Some("-") => Ok(Self::Stdin),
             Some(url) if url.contains("://") => RedisUrl::read(url).map(Self::Redis),
             Some(_) | None => Ok(Self::File(argument.into())),
         }

@@ -396,10 +396,7 @@ impl Op {
             self,
             Self::Bench(_)
                 | Self::Bulk(
-                    BulkOp::Export { .. }
-                        | BulkOp::Import { .. }
-                        | BulkOp::Backup { .. }
-                        | BulkOp::Restore(_)
+                    BulkOp::Export(_) | BulkOp::Import(_) | BulkOp::Backup { .. } | BulkOp::Restore(_)
                 )
                 | Self::Inspect(InspectOp::Top)
         )
@@ -595,6 +592,9 @@ mod tests {
             ("register delete --id x k", "invalid value 'x' for '--id <HEX>'"),
             ("import --yes all.jsonl", "use 'dkvs-client restore'"),
             ("import --db 1 all.jsonl", "--db applies only to an import from Redis"),
+            ("import --follow all.jsonl", "apply only to an import from Redis"),
+            ("export --yes all.jsonl", "apply only to an export to Redis"),
+            ("export --resume redis://h", "apply only to an export to a file"),
             ("import --check all.jsonl", "--check needs the URL of a Redis"),
             ("import --cacert ca.pem redis://h", "begins with rediss://"),
             ("cluster recover --yes", "--lost <IP> <PORT>"),

@@ -39,6 +39,7 @@ mod streamed;
 pub(crate) mod table;
 mod whole;
 
+pub(crate) use self::streamed::describe_tree;
 pub use blocking::BlockingPop;
 pub use combine::Combination;
 pub use command::CollectionCommand;

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use dkvs_core::register::Kind;
-use dkvs_proto::page::{Descriptor, Page, key_of};
+use dkvs_proto::page::{Child, Descriptor, Page, key_of};
 
 use super::bundle::entry::KeyRecord;
 use super::flat::{Element, Flat, Number, has_index};
@@ -88,11 +88,14 @@ impl TreeBuilder {
     #[must_use]
     pub fn finish(self, kind: Kind) -> Option<(Descriptor, Vec<Vec<Page>>)> {
         let (root, batches) = self.into_root()?;
-        let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
-        let descriptor =
-            Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 };
-        Some((descriptor, batches))
+        Some((describe_tree(kind, root), batches))
     }
+}
+
+/// The descriptor of a collection whose tree was built from its entries.
+pub(crate) fn describe_tree(kind: Kind, root: Child) -> Descriptor {
+    let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
+    Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 }
 }
 
 impl Collection {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use dkvs_commands::{Support, support};
 use serde::Serialize;
 
+use crate::redis::info::Info;
 use crate::terminal::one_line;
 
 /// The check's own commands, which an earlier run has left in the statistics. All work in DKVS.
@@ -25,15 +26,10 @@ const NOT_OF_APPLICATIONS: &str = "\
 #[derive(Default)]
 pub(super) struct Calls(BTreeMap<String, u64>);
 
-/// The commands by how far DKVS supports them, the most frequent first.
+/// The commands that work in DKVS, and those that do not, the most frequent first.
 #[derive(Default, Serialize)]
 pub(super) struct Classes<'a> {
-    /// Commands that work in every database.
     pub(super) work: Vec<Used<'a>>,
-    /// Commands that need registers or a bundle.
-    pub(super) atomic: Vec<Used<'a>>,
-    /// Commands that work on several keys only in a bundle.
-    pub(super) one_key: Vec<Used<'a>>,
     pub(super) refused: Vec<Used<'a>>,
 }
 
@@ -48,10 +44,10 @@ pub(super) struct Used<'a> {
 
 impl Calls {
     /// Adds the statistics of one server.
-    pub(super) fn add(&mut self, statistics: &str) {
-        for (name, calls) in statistics.lines().filter_map(name_and_calls) {
+    pub(super) fn add(&mut self, info: &Info) {
+        for (name, calls) in info.calls() {
             if calls > 0 && is_of_applications(&name) {
-                let sum = self.0.entry(name).or_default();
+                let sum = self.0.entry(one_line(&name)).or_default();
                 *sum = sum.saturating_add(calls);
             }
         }
@@ -67,9 +63,7 @@ impl Calls {
         let mut classes = Classes::default();
         for (name, &calls) in calls {
             let (class, reason) = match support(name) {
-                Support::Everywhere => (&mut classes.work, None),
-                Support::Atomic => (&mut classes.atomic, None),
-                Support::OneKey => (&mut classes.one_key, None),
+                Support::Everywhere | Support::Atomic | Support::OneKey => (&mut classes.work, None),
                 Support::Refused(reason) => (&mut classes.refused, Some(reason)),
                 Support::Unknown => (&mut classes.refused, Some("unknown to DKVS")),
             };
@@ -86,12 +80,6 @@ impl Used<'_> {
     }
 }
 
-/// Reads `cmdstat_get:calls=7,usec=…`.
-fn name_and_calls(line: &str) -> Option<(String, u64)> {
-    let (name, numbers) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
-    Some((one_line(&name.to_ascii_lowercase()), numbers.split(',').next()?.parse().ok()?))
-}
-
 fn is_of_applications(name: &str) -> bool {
     let parent = name.split('|').next().unwrap_or(name);
     let mut others = OWN.split_ascii_whitespace().chain(NOT_OF_APPLICATIONS.split_ascii_whitespace());
@@ -106,17 +94,17 @@ mod tests {
     fn only_commands_that_applications_have_run_are_classified() {
         let mut calls = Calls::default();
         for _master in 0..2 {
-            calls.add(
+            calls.add(&Info(
                 "# Commandstats\r\ncmdstat_get:calls=2,usec=1\r\ncmdstat_set:calls=3,usec=1\r\n\
                  cmdstat_config|set:calls=1\r\ncmdstat_psync:calls=1\r\ncmdstat_scan:calls=9\r\n\
-                 cmdstat_xadd:calls=0,rejected_calls=1\r\ncmdstat_JSON.GET:calls=1\r\ncmdstat_eval:calls=1\r\n",
-            );
+                 cmdstat_xadd:calls=0,rejected_calls=1\r\ncmdstat_JSON.GET:calls=1\r\ncmdstat_eval:calls=1\r\n".into(),
+            ));
         }
-        let Classes { work, atomic, one_key, refused } = calls.classes();
-        let names = [work, atomic, one_key, refused].map(|class| {
+        let Classes { work, refused } = calls.classes();
+        let names = [work, refused].map(|class| {
             class.iter().map(|used| format!("{} {}", used.name, used.calls)).collect::<Vec<_>>().join(", ")
         });
-        assert_eq!(names, ["set 6, get 4", "", "eval 2", "json.get 2"]);
+        assert_eq!(names, ["set 6, get 4, eval 2", "json.get 2"]);
     }
 
     #[test]

@@ -6,6 +6,8 @@ mod commands;
 
 mod permissions;
 
+mod differences;
+
 mod verdict;
 
 mod report;
@@ -20,12 +22,12 @@ use self::permissions::Needs;
 use self::verdict::Verdict;
 use super::caveats;
 use super::connection::RedisServer;
-use super::destination::Keyspace;
 use super::left_out::LeftOut;
+use super::limits::Keyspace;
 use super::measure::{Measured, measure};
 use super::socket::TlsFiles;
 use super::source::Source;
-use super::topology::{Topology, databases};
+use super::sources::Sources;
 use crate::error::Error;
 use crate::terminal::{Progress, grouped, until_ctrl_c};
 
@@ -47,10 +49,8 @@ struct Survey {
     calls: Calls,
     /// Whether a server has refused to report its command statistics.
     lacks_calls: bool,
-    is_replica: bool,
-    evicted_keys: u64,
-    /// Whether a server has evicted keys during the check.
-    is_evicting: bool,
+    /// What the import would lose, besides single keys, and what else stops applications.
+    obstacles: Vec<String>,
     /// The commands that an import needs, and a server refuses.
     refused: BTreeSet<String>,
     caveats: BTreeSet<String>,
@@ -59,11 +59,10 @@ struct Survey {
 #[derive(Default)]
 struct Database {
     types: BTreeMap<String, Amount>,
-    /// The keys that registers cannot hold.
+    /// The keys that cannot be copied.
     left_out: LeftOut,
     /// Its approximate size as a bundle, in bytes.
     bundled_len: u64,
-    hashes_with_field_expiries: u64,
 }
 
 #[derive(Default, Serialize)]
@@ -80,51 +79,50 @@ pub async fn check_redis(seed: &RedisServer, files: &TlsFiles) -> Result<Check, 
 
 impl Survey {
     async fn take(seed: &RedisServer) -> Result<Self, Error> {
-        let topology = Topology::find(seed).await?;
-        let mut survey =
-            Self { masters: topology.is_cluster().then_some(topology.servers()), ..Self::default() };
-        for server in 0..topology.servers() {
-            let mut source = Source::new(topology.connect(server).await?).await?;
-            survey.add_statistics(&source).await?;
-            let numbers = if seed.url.names_database {
-                vec![seed.url.database]
-            } else {
-                databases(&source.redis, &source.info).await?
-            };
+        let mut sources = Sources::open(seed).await?;
+        let masters = sources.topology.is_cluster().then_some(sources.all.len());
+        let mut survey = Self { masters, ..Self::default() };
+        let numbers =
+            if seed.url.names_database { [seed.url.database].into() } else { sources.databases().await? };
+        for server in 0..sources.all.len() {
+            survey.add_statistics(&mut sources.all[server]).await?;
             let mut needs = Needs::default();
-            for number in numbers {
-                source.redis.select(number).await?;
-                survey.add_keys(&mut source, &mut needs).await?;
+            for number in &numbers {
+                survey.add_keys(&mut sources, server, *number, &mut needs).await?;
             }
-            let evicted_before = source.evicted_keys();
-            survey.is_evicting |= source.finish(evicted_before).await? > 0;
-            survey.refused.extend(needs.refused(topology.connect(server).await?).await?);
+            survey.refused.extend(needs.refused(sources.topology.connect(server).await?).await?);
         }
-        topology.check_slots().await?;
+        sources.refresh().await?;
+        survey.obstacles = caveats::losses(&sources, numbers.into_iter());
+        survey.obstacles.extend(differences::broadcasts(&sources));
         Ok(survey)
     }
 
-    async fn add_statistics(&mut self, source: &Source) -> Result<(), Error> {
-        let statistics = source.redis.text_if_allowed(&[b"INFO", b"commandstats"]).await?;
+    async fn add_statistics(&mut self, source: &mut Source) -> Result<(), Error> {
         // A server that keeps statistics has counted at least this connection's commands.
-        match statistics.filter(|statistics| statistics.contains("cmdstat_")) {
-            Some(statistics) => self.calls.add(&statistics),
-            None => self.lacks_calls = true,
-        }
-        self.is_replica |= source.info.is_replica();
-        self.evicted_keys = self.evicted_keys.saturating_add(source.info.number("evicted_keys").unwrap_or(0));
+        self.lacks_calls |= source.info.calls().next().is_none();
+        self.calls.add(&source.info);
         self.caveats.extend(caveats::of_server(source));
+        self.caveats.extend(source.retry(differences::of_server).await?);
         Ok(())
     }
 
-    /// Adds the keys of the selected database.
-    async fn add_keys(&mut self, source: &mut Source, needs: &mut Needs) -> Result<(), Error> {
-        let number = source.redis.peer.url.database;
+    /// Adds the keys that a master has in a database.
+    async fn add_keys(
+        &mut self,
+        sources: &mut Sources,
+        server: usize,
+        number: i64,
+        needs: &mut Needs,
+    ) -> Result<(), Error> {
+        let source = &mut sources.all[server];
+        source.select(number).await?;
         let mut progress = Progress::new(source.retry(async |source| source.redis.size().await).await?);
         let mut seen = 0;
         let mut cursor = Some(0);
-        while let Some(keys) = source.next_page(&mut cursor).await? {
+        while let Some(keys) = sources.next_page(server, &mut cursor).await? {
             seen += keys.len() as u64;
+            let source = &mut sources.all[server];
             let budget = source.retry(async |source| source.budget().await).await?;
             for found in
                 source.retry(async |source| measure(source, &keys, Keyspace::Registers).await).await?
@@ -135,9 +133,6 @@ impl Survey {
                 }
             }
             progress.update(seen, || format!("{} keys of database {number}", grouped(seen)));
-        }
-        if let Some(Database { hashes_with_field_expiries: hashes, .. }) = self.databases.get_mut(&number) {
-            *hashes = hashes.saturating_add(source.info.hashes_with_field_expiries(number));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::redis::budget::Budget;
 use crate::redis::connection::Redis;
 use crate::redis::measure::Measured;
 use crate::redis::peer::error_in;
-use crate::redis::read::whole_value;
+use crate::redis::types::RedisType;
 
 /// The key for the test commands. If `MULTI` is refused they do run, and should then find nothing.
 const ABSENT_KEY: &[u8] = b"dkvs-client:import:check";
@@ -46,7 +46,7 @@ impl Needs {
             commands.push(vec![b"WATCH", ABSENT_KEY]);
         }
         commands.extend([vec![&b"MULTI"[..]], vec![b"PTTL", ABSENT_KEY]]);
-        commands.extend(self.kinds.iter().map(|kind| whole_value(ABSENT_KEY, *kind)));
+        commands.extend(self.kinds.iter().map(|kind| RedisType::of_read(*kind).whole(ABSENT_KEY)));
         if self.ranges {
             commands.push(vec![b"GETRANGE", ABSENT_KEY, b"0", b"0"]);
         }

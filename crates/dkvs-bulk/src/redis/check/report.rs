@@ -82,17 +82,12 @@ fn misfits(databases: &[DatabaseJson<'_>]) -> Vec<String> {
     titled("Keys that cannot be copied:", lines)
 }
 
-fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Vec<String> {
+fn command_lines(Classes { work, refused }: &Classes<'_>) -> Vec<String> {
     let mut by_reason = BTreeMap::<_, Vec<_>>::new();
     for used in refused {
         by_reason.entry(used.reason.unwrap_or_default()).or_default().push(used);
     }
-    let classes = [
-        ("work", work),
-        ("work in each database but 100", atomic),
-        ("work, on several keys only in the databases 0 to 31", one_key),
-    ];
-    let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));
+    let classes = [("work".to_owned(), work.iter().collect())].into_iter();
     let refused = by_reason.into_iter().map(|(reason, class)| (format!("do not work ({reason})"), class));
     let lines =
         classes.chain(refused).flat_map(|(title, class)| titled(&format!("  {title}:"), wrapped(&class)));
@@ -126,8 +121,7 @@ fn what_to_do_next(verdict: &Verdict) -> Vec<String> {
     let title = match (verdict.fits(), verdict.next.is_empty()) {
         (true, true) => return vec!["Next, start the DKVS servers. There is nothing to import.".into()],
         (true, false) => "Next, start the DKVS servers, and run:",
-        // An import into a bundle fails if any key does not fit.
-        (false, _) => "Remove the keys that do not fit, start the DKVS servers, and run:",
+        (false, _) => "Remove the obstacles, start the DKVS servers, and run:",
     };
     titled(title, verdict.next.iter().map(|command| format!("  {command}")))
 }

@@ -6,10 +6,11 @@ use dkvs_proto::page::Descriptor;
 
 use super::{Contents, WorkingCopy};
 use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
+use crate::collections::describe_tree;
 use crate::error::CommandError;
 use crate::events::Event;
 use crate::transaction::runner::paginate_if_long;
-use crate::tree::{Pager, copy};
+use crate::tree::{Pager, build, copy};
 
 /// `WATCH` writes a *placeholder* for an absent key: an entry without a value, which lets it notice a key that is
 /// created and deleted again. The watch lasts at least this long. The placeholder gets twice the time, so that few
@@ -102,6 +103,27 @@ impl WorkingCopy<'_> {
         self.set(name, value)?;
         self.note_event(event, name);
         self.drop_replaced_pages()
+    }
+
+    /// Replaces a key by a collection of any size. `entries` are those of its tree, in their order, and have about `len`
+    /// bytes.
+    pub fn store_tree(
+        &mut self,
+        name: &Bytes,
+        mut value: Value,
+        entries: impl Iterator<Item = Vec<u8>>,
+        len: usize,
+    ) -> Result<(), CommandError> {
+        if len > self.limits().change_len_max {
+            return Err(CommandError::ChangeTooLarge);
+        }
+        self.record(name)?;
+        if self.has_missed() {
+            return Ok(());
+        }
+        let root = self.tree.attempt(None, |pager| Ok(build(entries, pager)))?;
+        value.bytes = describe_tree(value.kind, root.flatten().ok_or(CommandError::Malformed)?).encode();
+        self.store(name, Some(value), Event::SET)
     }
 
     /// Deletes all keys.

@@ -1,0 +1,173 @@
+//! Replaces and deletes single keys of a bundle, while clients go on with its other keys.
+//!
+//! This process then acts as a front end without clients. Each batch of keys is a transaction, and a large one a long step.
+
+use std::iter::from_fn;
+use std::sync::Arc;
+
+use dkvs::register::Value;
+use dkvs::{Bytes, ServerName};
+use dkvs_commands::Event;
+use dkvs_commands::transaction::WorkingCopy;
+use dkvs_core::eviction::Eviction;
+use dkvs_core::keyspace::RegisterName;
+use dkvs_metrics::Budget;
+use dkvs_resp::Reply;
+use dkvs_transaction::backpressure::{BYTES_MAX, Backpressure};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::hooks::{CommitStatus, Hooks, Notes};
+use dkvs_transaction::jobs::{Job, Procedure, Returned};
+use dkvs_transaction::{BundleSizes, Transactions, machine};
+use futures::future::BoxFuture;
+
+use super::IncomingBundle;
+use super::incoming::{Spooled, spooled_len};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::format::number_of;
+
+/// A batch ends at this many keys or bytes, so that other clients of the bundle wait only briefly for it.
+const BATCH_KEYS_MAX: usize = 2_000;
+const BATCH_LEN_MAX: usize = 2 << 20;
+
+/// Begins patches. It keeps the cache of pages between them.
+pub(crate) struct Patcher<'a> {
+    cluster: &'a Cluster,
+    transactions: Arc<Transactions>,
+}
+
+/// Changes of some keys of one bundle.
+pub(crate) struct Patch<'a> {
+    patcher: &'a Patcher<'a>,
+    batch: Batch,
+}
+
+struct Batch {
+    collected: Arc<IncomingBundle>,
+    /// A key without a value is deleted.
+    changes: Vec<(Bytes, Option<Value>)>,
+    len: usize,
+}
+
+struct NoClients;
+
+impl<'a> Patcher<'a> {
+    pub(crate) fn new(cluster: &'a Cluster) -> Self {
+        let transactions = Transactions::new(
+            cluster.client.driver().clone(),
+            Backpressure::new(cluster.client.timeout(), Budget::new(BYTES_MAX)),
+            Arc::default(),
+            machine::page_memory(),
+            BundleSizes::new(Eviction::default()),
+            Arc::new(NoClients),
+        );
+        Self { cluster, transactions: Arc::new(transactions) }
+    }
+
+    /// Begins a patch whose values are among the `collected` ones.
+    pub(crate) fn begin(&self, collected: Arc<IncomingBundle>) -> Patch<'_> {
+        Patch { patcher: self, batch: Batch { collected, changes: Vec::new(), len: 0 } }
+    }
+
+    /// Stores all `collected` keys, and deletes those that are `gone`.
+    pub(crate) async fn apply(&self, collected: IncomingBundle, gone: Vec<Bytes>) -> Result<(), Error> {
+        let collected = Arc::new(collected);
+        let mut patch = self.begin(collected.clone());
+        let mut keys = collected.keys()?;
+        while let Some(key) = keys.next().await? {
+            patch.push(key.name, Some(key.record.value)).await?;
+        }
+        for name in gone {
+            patch.push(name, None).await?;
+        }
+        patch.flush().await
+    }
+}
+
+impl Patch<'_> {
+    /// Gives a key a collected value, or deletes it. That may wait until the next flush.
+    pub(crate) async fn push(&mut self, name: Bytes, value: Option<Value>) -> Result<(), Error> {
+        let len = name.len() + value.as_ref().map_or(0, |value| spooled_len(&value.bytes));
+        if self.batch.changes.len() == BATCH_KEYS_MAX || self.batch.len + len > BATCH_LEN_MAX {
+            self.flush().await?;
+        }
+        self.batch.changes.push((name, value));
+        self.batch.len += len;
+        Ok(())
+    }
+
+    pub(crate) async fn flush(&mut self) -> Result<(), Error> {
+        if self.batch.changes.is_empty() {
+            return Ok(());
+        }
+        let Patcher { cluster, transactions } = self.patcher;
+        let db = self.batch.collected.db;
+        let next = Batch { collected: self.batch.collected.clone(), changes: Vec::new(), len: 0 };
+        let batch = Arc::new(std::mem::replace(&mut self.batch, next));
+        // A batch whose outcome is unknown can be repeated, because its second run changes nothing.
+        let commit = async || {
+            let done = transactions.run_job(RegisterName::of_bundle(db), Job::Procedure(batch.clone())).await;
+            done.map(drop).map_err(|failure| Error::Patch {
+                reason: format!("cannot write to database {}: {}", number_of(db), failure.text()),
+                is_transient: failure.is_transient(),
+            })
+        };
+        cluster.retry(commit).await
+    }
+}
+
+impl Batch {
+    fn store(&self, name: &Bytes, value: &Value, copy: &mut WorkingCopy<'_>) -> Result<(), Failure> {
+        let unreadable = |error| Failure::other(format_args!("cannot read a temporary file: {error}"));
+        match self.collected.spooled(&value.bytes).map_err(unreadable)? {
+            Spooled::Flat(bytes) => Ok(copy.store(name, Some(Value { bytes, ..*value }), Event::SET)?),
+            Spooled::Tree(mut reader) => {
+                let mut failure = None;
+                let entries = from_fn(|| reader.next().map_err(|error| failure = Some(error)).ok()?).fuse();
+                copy.store_tree(name, value.clone(), entries, spooled_len(&value.bytes))?;
+                failure.map(unreadable).map_or(Ok(()), Err)
+            }
+        }
+    }
+}
+
+impl Procedure for Batch {
+    fn carried_len(&self) -> usize {
+        self.len
+    }
+
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
+    fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
+        for (name, value) in &self.changes {
+            match value {
+                Some(value) => self.store(name, value, copy)?,
+                None => copy.store(name, None, Event::SET)?,
+            }
+        }
+        Ok(Returned { answer: Ok(Reply::OK), messages: Vec::new(), may_have_written: true, calls: None })
+    }
+}
+
+/// The front ends of the servers learn of the changed keys from the bundle, as they do after each other's writes.
+impl Hooks for NoClients {
+    fn has_tracked_keys(&self, _: u8) -> bool {
+        false
+    }
+
+    fn before_commit(&self, _: u8, _: Notes<'_>) {}
+
+    fn after_failed_commit(&self, _: u8, _: Notes<'_>) {}
+
+    fn announce<'a>(&'a self, _: u8, _: Notes<'a>, _: CommitStatus) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    fn count_evicted(&self, _: u64) {}
+
+    fn first_among(&self, _: &mut dyn Iterator<Item = &ServerName>) -> Option<ServerName> {
+        None
+    }
+}
