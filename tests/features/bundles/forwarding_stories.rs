@@ -183,11 +183,19 @@ fn a_pop_whose_answer_is_lost_gets_its_job_from_the_receipt() {
 
 #[test]
 fn a_pop_that_its_origin_has_run_again_does_not_also_run_at_a_slow_writer() {
-    play_forwarding(REST, async |_, mut front_ends| {
+    play_forwarding(REST, async |stage, mut front_ends| {
         assert_eq!(front_ends.writer.ask("RPUSH jobs a b").await, ":2");
         front_ends.writer.ask(&format!("SCRIPT LOAD \"{POP}\"")).await;
         front_ends.contend().await;
-        assert_eq!(front_ends.run(POP).await.0, "$1 a");
+        let lose_writer = async {
+            sleep(SCRIPT_TIME * 3 / 2).await;
+            stage.link(front_ends.origin_at, &front_ends.owners[..1], Link::Cut);
+        };
+        assert_eq!(join!(front_ends.run(POP), lose_writer).0.0, "$1 a");
+        // Further contention keeps the receipt, so that only its number stops the writer.
+        for _ in 0..3 {
+            front_ends.contend().await;
+        }
         assert_eq!(front_ends.jobs_left().await, "*1 $1 b");
     });
 }

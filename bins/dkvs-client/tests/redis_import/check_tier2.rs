@@ -20,7 +20,7 @@ fn names(class: &Value) -> Vec<&str> {
 #[test]
 fn a_redis_that_fits_is_told_the_next_command() {
     let Some(redis) = Redis::start(&[]) else { return };
-    let import = format!("dkvs-client import redis://:PASSWORD@127.0.0.1:{}", redis.port);
+    let import = format!("dkvs-client import --follow redis://:PASSWORD@127.0.0.1:{}", redis.port);
     let says = |part: &str| {
         let ran = check(&redis, ":secret", "");
         assert!(ran.code == 0 && ran.text().contains(part) && !ran.text().contains("secret"), "{ran:?}");

@@ -112,16 +112,44 @@ fn the_copy_stays_if_redis_restarts_empty() {
 }
 
 #[test]
-fn it_fails_if_clients_still_write_at_its_end() {
-    let Some(redis) = Redis::start(&[]) else { return };
+fn a_second_pass_spares_other_databases_and_remembers_evictions() {
+    let Some(redis) = Redis::start(&["--maxmemory-policy", "volatile-ttl"]) else { return };
+    redis.ask("SET session ada EX 3600");
     let cluster = one_server();
     let mut follower = Follower::start(&cluster, &redis);
-    // Redis runs these while this test is not scheduled, and never leaves half a second between two writes.
-    let mut writer = TcpStream::connect(("127.0.0.1", redis.port)).expect("Redis listens");
-    let writes = "INCR visits\r\nBLPOP nothing 0.01\r\n".repeat(2_000);
-    writer.write_all(format!("AUTH secret\r\n{writes}").as_bytes()).expect("some commands");
-    wait_until(|| redis.figure("cmdstat_incr") > 0);
-    follower.signal("-INT");
-    follower.wait_for("clients still write to Redis, for example to \"visits\"");
-    follower.wait().says(4, "");
+    cluster.redis(&["SELECT 7", "SET other precious"]);
+    redis.ask("CLIENT KILL TYPE pubsub");
+    follower.wait_for("all keys are copied again");
+    cluster.check_redis(&[("SELECT 7; GET other", "precious")]);
+
+    follower.signal("-STOP");
+    for command in ["CLIENT KILL TYPE pubsub", "CONFIG SET maxmemory 1", "DBSIZE", "CONFIG SET maxmemory 0"] {
+        redis.ask(command);
+    }
+    follower.signal("-CONT");
+    follower.wait().says(4, "Redis has evicted 1 key");
+}
+
+#[test]
+fn a_redis_that_broadcasts_could_make_evict_is_not_followed() {
+    let Some(redis) = Redis::start(&["--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]) else {
+        return;
+    };
+    one_server().run(&format!("import --follow {}", redis.whole_url())).says(4, "less than 16 MiB free");
+}
+
+#[test]
+fn it_fails_if_clients_still_write_at_its_end() {
+    for write in ["INCR visits", "RPUSH jobs one\r\nLPOP jobs", "XACK log g 1"] {
+        let Some(redis) = Redis::start(&[]) else { return };
+        let cluster = one_server();
+        let follower = Follower::start(&cluster, &redis);
+        // Redis runs these while this test is not scheduled, and never leaves half a second between two writes.
+        let mut writer = TcpStream::connect(("127.0.0.1", redis.port)).expect("Redis listens");
+        let writes = format!("{write}\r\nBLPOP nothing 0.01\r\n").repeat(1_000);
+        writer.write_all(format!("AUTH secret\r\n{writes}").as_bytes()).expect("some commands");
+        wait_until(|| redis.figure("cmdstat_blpop") > 0);
+        follower.signal("-INT");
+        follower.wait().says(4, "clients still write to Redis");
+    }
 }

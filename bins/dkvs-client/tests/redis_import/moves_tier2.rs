@@ -105,6 +105,7 @@ fn an_export_changes_nothing_unless_all_databases_have_a_place() {
     cluster.run(&export).says(4, "the databases 0 to 31 have no keys");
     cluster.redis(&["SET a 1", "SELECT 17", "SET b 2", "SELECT 102", "RPUSH jobs one"]);
     cluster.run(&export).says(4, "it has no database 17: export that with --db 17");
+    cluster.run(&format!("export --yes --db 19 {}", redis.url(0))).says(4, "database 19 has no keys here");
     cluster.run_all(&[
         &format!("export --db 17 {}", redis.url(1)),
         &format!("export --db 102 {}", redis.url(2)),

@@ -141,6 +141,8 @@ impl Procedure for Batch {
     }
 
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
+        // Each key comes once, and its neighbors with it, so the log would save no write.
+        copy.bypass_log();
         for (name, value) in &self.changes {
             match value {
                 Some(value) => self.store(name, value, copy)?,

@@ -56,6 +56,15 @@ async fn export(
     cluster.exact_time().await?;
     let mut in_use = sources.databases().await?;
     in_use.retain(|database| named.is_none_or(|route| route.in_redis == *database));
+    if let Some(route) = named
+        && !in_use.is_empty()
+        && !cluster.is_in_use(route.section).await?
+    {
+        return Err(Error::NotChanged(format!(
+            "database {} has no keys here, so the export would only empty that of Redis: check its number, or run FLUSHDB there",
+            route.number
+        )));
+    }
     for database in in_use {
         flush(&mut sources, database, may_replace).await?;
     }

@@ -9,7 +9,6 @@
 //! | `SWAPDB` | the same | all keys are read again, as after a flush or a lost connection |
 
 use std::collections::HashSet;
-use std::iter::from_fn;
 use std::time::{Duration, Instant};
 
 use dkvs::Bytes;
@@ -23,7 +22,6 @@ use super::import::{Copied, Import, ImportOptions};
 use super::info::Info;
 use super::left_out::LeftOut;
 use super::listener::Listener;
-use super::peer::failed;
 use super::routes;
 use super::sources::Sources;
 use crate::Report;
@@ -47,6 +45,9 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 /// Without a terminal, the lag is printed this often.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
 
+/// The free memory that a Redis which evicts must have for a burst of broadcasts.
+const FREE_MIN: usize = 16 << 20;
+
 /// The attempts in a row to read all keys again, with this pause before each but the first.
 const RESTARTS_MAX: usize = 60;
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
@@ -65,9 +66,8 @@ struct Imported {
     seconds: f64,
 }
 
-/// An import that has read all keys, and hears their changes.
-struct Follower<'a> {
-    import: Import<'a>,
+/// The state of following since the last pass over all keys.
+struct Follower {
     listener: Listener,
     /// The calls of commands that Redis does not broadcast, when the last round began.
     group_calls: Option<u64>,
@@ -76,14 +76,25 @@ struct Follower<'a> {
     caught_up: Instant,
 }
 
-/// What stays the same while followers come and go.
-struct Following<'a> {
+/// An import that follows.
+struct Following<'a, 'c> {
+    import: &'a mut Import<'c>,
     seed: &'a RedisServer,
-    options: ImportOptions,
-    patcher: Patcher<'a>,
+    patcher: Patcher<'c>,
     /// Says whether the user has asked for the end.
     is_ending: watch::Receiver<bool>,
+    progress: Progress,
     followed: u64,
+}
+
+/// The result of a round.
+#[derive(Default)]
+struct Round {
+    heard: u64,
+    /// A changed key that Redis still has.
+    written: Option<Bytes>,
+    /// Whether some command has used a consumer group.
+    has_group_calls: bool,
 }
 
 /// Copies the database of the URL, or else all.
@@ -93,32 +104,21 @@ pub async fn import_redis(
     options: ImportOptions,
 ) -> Result<Report<impl Serialize>, Error> {
     let begun = Instant::now();
-    let run = async {
-        let mut import = Import::open(cluster, seed, options).await?;
-        import.note_caveats();
-        if options.follows {
-            return Box::pin(follow(import, seed, options)).await;
-        }
-        let copied = Box::pin(import.copy_all()).await?;
-        Ok((import, copied, 0))
+    let mut import = until_ctrl_c(Import::open(cluster, seed, options)).await?;
+    import.note_caveats();
+    let (copied, followed) = if options.follows {
+        Box::pin(follow(&mut import, seed)).await?
+    } else {
+        (until_ctrl_c(Box::pin(import.copy_all())).await?, 0)
     };
-    let (import, copied, followed) = if options.follows { run.await? } else { until_ctrl_c(run).await? };
     let left_out = import.findings.left_out;
     left_out.lines().for_each(|line| note(&format!("left out {line}")));
     let imported = Imported { ok: true, copied, followed, left_out, seconds: begun.elapsed().as_secs_f64() };
     Ok(Report { words: imported.in_words() + &routes::in_words(&import.routes), json: imported, refused: 0 })
 }
 
-/// Returns the last import, the result of the first pass, and the number of changed keys since.
-async fn follow<'a>(
-    import: Import<'a>,
-    seed: &'a RedisServer,
-    options: ImportOptions,
-) -> Result<(Import<'a>, Copied, u64), Error> {
-    let (end, is_ending) = watch::channel(false);
-    let options = ImportOptions { may_replace: true, ..options };
-    let mut following =
-        Following { seed, options, patcher: Patcher::new(import.cluster), is_ending, followed: 0 };
+/// Returns the result of the first pass, and the number of changed keys since.
+async fn follow(import: &mut Import<'_>, seed: &RedisServer) -> Result<(Copied, u64), Error> {
     let mut stop = std::pin::pin!(stop_signal());
     let (follower, copied) = tokio::select! {
         biased;
@@ -128,146 +128,145 @@ async fn follow<'a>(
     note(
         "all keys are copied, and changes follow. To move, stop the clients of Redis, and then press Ctrl-C here",
     );
+    let (end, is_ending) = watch::channel(false);
     let signals = async {
         stop.await;
+        note("\ncopying the last changes; another Ctrl-C gives up");
         end.send_replace(true);
         ctrl_c().await;
     };
-    let import = tokio::select! {
+    let patcher = Patcher::new(import.cluster);
+    let mut following =
+        Following { import, seed, patcher, is_ending, progress: Progress::new(None), followed: 0 };
+    tokio::select! {
         biased;
         () = signals => return Err(Error::Interrupted { can_resume: false }),
-        import = Box::pin(following.run(follower)) => import?,
-    };
-    Ok((import, copied, following.followed))
+        ended = Box::pin(following.run(follower)) => ended?,
+    }
+    Ok((copied, following.followed))
 }
 
-impl<'a> Following<'a> {
+impl Following<'_, '_> {
     /// Follows to the end, and reads all keys again whenever a change may have been missed.
-    async fn run(&mut self, mut follower: Follower<'a>) -> Result<Import<'a>, Error> {
+    async fn run(&mut self, mut follower: Follower) -> Result<(), Error> {
         loop {
-            match self.follow(&mut follower).await {
-                Ok(()) => return Ok(follower.import),
-                Err(Error::Redis(reason)) => note(&format!("reading all keys again, because of {reason}")),
-                Err(error) => return Err(error),
-            }
-            drop(follower.listener);
-            follower = self.restart(&follower.import).await?;
-            note("all keys are copied again, and changes follow");
+            let Err(failure) = self.follow(follower).await else { return Ok(()) };
+            let Error::Redis(reason) = failure else { return Err(failure) };
+            self.progress.note(&format!("reading all keys again, because of {reason}"));
+            self.progress.clear();
+            let (next, Copied { written, deleted, .. }) = self.restart().await?;
+            note(&format!(
+                "all keys are copied again: {} written, {} deleted",
+                grouped(written),
+                grouped(deleted)
+            ));
+            self.progress = Progress::new(None);
+            self.followed += written + deleted;
+            follower = next;
         }
     }
 
-    async fn follow(&mut self, follower: &mut Follower<'_>) -> Result<(), Error> {
-        let mut progress = Progress::new(None);
+    async fn follow(&mut self, mut follower: Follower) -> Result<(), Error> {
         let mut noted: Option<Instant> = None;
         while !*self.is_ending.borrow() {
             let begun = Instant::now();
-            self.followed += follower.round(begun, &self.patcher, &mut progress).await?.heard;
-            if !progress.may_show() && noted.is_none_or(|noted| noted.elapsed() >= NOTE_EVERY) {
+            self.round(&mut follower, begun).await?;
+            if !self.progress.may_show() && noted.is_none_or(|noted| noted.elapsed() >= NOTE_EVERY) {
                 noted = Some(Instant::now());
-                note(&follower.lag());
+                note(&follower.lag(self.import));
             }
             let pause = begun.elapsed().clamp(PAUSE_MIN, PAUSE_MAX);
             let _may_be_cut_short = timeout(pause, self.is_ending.changed()).await;
         }
-        let asked = Instant::now();
-        self.followed += follower.round(asked, &self.patcher, &mut progress).await?.heard;
-        let last = follower.round(asked + QUIET_TIME, &self.patcher, &mut progress).await?;
-        follower.import.survey().await?;
-        match last.written {
-            Some(key) => Err(Error::NotChanged(format!(
-                "clients still write to Redis, for example to \"{}\", so DKVS may lack their last changes. Stop them, \
-                 and import again with --yes",
-                key_text(&key)
-            ))),
-            None => Ok(()),
-        }
+        self.end(follower).await
     }
 
-    async fn restart(&self, before: &Import<'a>) -> Result<Follower<'a>, Error> {
-        let attempt = async || {
-            let import = Import::open(before.cluster, self.seed, self.options).await?;
-            check_not_emptied(&before.sources, &import.sources)?;
-            Box::pin(Follower::begin(import)).await.map(|(follower, _)| follower)
+    /// Copies the last changes, and fails if further ones follow.
+    async fn end(&mut self, mut follower: Follower) -> Result<(), Error> {
+        let asked = Instant::now();
+        // A replica does not count the expiries of its master.
+        let expired = |import: &Import<'_>| {
+            let count = |info: &Info| {
+                info.number("expired_keys").unwrap_or(0) + info.number("evicted_keys").unwrap_or(0)
+            };
+            (!import.sources.all[0].latest.is_replica()).then(|| import.sources.sum(count))
         };
+        let expired_before = expired(self.import);
+        self.round(&mut follower, asked).await?;
+        let last = self.round(&mut follower, asked + QUIET_TIME).await?;
+        self.import.survey().await?;
+        let has_deletions = expired(self.import)
+            .zip(expired_before)
+            .is_some_and(|(now, before)| last.heard > now.saturating_sub(before));
+        let written = last.written.as_ref().or(self.import.findings.unsettled.first());
+        if written.is_none() && !has_deletions && !last.has_group_calls {
+            return Ok(());
+        }
+        let example =
+            written.map(|key| format!(", for example to \"{}\"", key_text(key))).unwrap_or_default();
+        Err(Error::NotChanged(format!(
+            "clients still write to Redis{example}, so DKVS may lack their last changes. Stop them, and import again with \
+             --yes"
+        )))
+    }
+
+    async fn restart(&mut self) -> Result<(Follower, Copied), Error> {
         for _ in 1..RESTARTS_MAX {
-            match attempt().await {
+            match self.try_restart().await {
                 Err(Error::Redis(_)) => sleep(RESTART_PAUSE).await,
                 ended => return ended,
             }
         }
-        attempt().await
+        self.try_restart().await
     }
-}
 
-/// The result of a round.
-#[derive(Default)]
-struct Round {
-    heard: u64,
-    /// A changed key that Redis still has. Other keys may only have expired.
-    written: Option<Bytes>,
-}
-
-impl<'a> Follower<'a> {
-    async fn begin(mut import: Import<'a>) -> Result<(Self, Copied), Error> {
-        let first = &import.sources.all[0];
-        if first.info.text("run_id").is_none() {
-            let reason = "--follow needs INFO with a run_id, to notice a restart. Allow it, or import without --follow";
-            return Err(failed(&first.redis.peer.url, reason));
+    async fn try_restart(&mut self) -> Result<(Follower, Copied), Error> {
+        let mut sources = Sources::open(self.seed).await?;
+        if !sources.continue_from(&self.import.sources) {
+            check_not_emptied(&self.import.sources, &sources)?;
+            note("Redis has restarted or failed over. If it has lost writes, DKVS now loses them too");
         }
-        let caught_up = Instant::now();
-        let listener = Listener::start(import.sources.topology.clone()).await?;
-        let group_calls = calls_of(&import.sources, &GROUP_COMMANDS);
-        let swap_calls = calls_of(&import.sources, &["swapdb"]);
-        let copied = import.copy_all().await?;
-        Ok((Self { import, listener, group_calls, swap_calls, caught_up }, copied))
+        self.import.sources = sources;
+        Box::pin(Follower::begin(self.import)).await
     }
 
     /// Copies at least the changes before `moment`.
-    async fn round(
-        &mut self,
-        moment: Instant,
-        patcher: &Patcher<'_>,
-        progress: &mut Progress,
-    ) -> Result<Round, Error> {
-        let changes = self.listener.take(moment).await?;
+    async fn round(&mut self, follower: &mut Follower, moment: Instant) -> Result<Round, Error> {
+        let changes = follower.listener.take(moment).await?;
         self.import.survey().await?;
-        if calls_of(&self.import.sources, &["swapdb"]) != self.swap_calls {
+        if calls_of(&self.import.sources, &["swapdb"]) != follower.swap_calls {
             return Err(self.import.sources.all[0].redis.peer.failed("databases were swapped"));
         }
-        self.import.findings.unsettled = 0;
-        let mut round = Round { heard: changes.count, written: None };
-        let mut names = changes.names.reader()?;
-        loop {
-            let batch =
-                from_fn(|| names.next().transpose()).take(BATCH_KEYS).map(|name| name.map(Bytes::from));
-            let batch = batch.collect::<Result<Vec<_>, _>>()?;
-            if batch.is_empty() {
-                break;
-            }
-            round.written = self.copy(&batch, patcher).await?.or(round.written);
-            progress.update(0, || self.lag());
-        }
+        self.followed += changes.count;
+        self.import.findings.unsettled.clear();
         let group_calls = calls_of(&self.import.sources, &GROUP_COMMANDS);
-        if std::mem::replace(&mut self.group_calls, group_calls) != group_calls || group_calls.is_none() {
+        let has_group_calls = std::mem::replace(&mut follower.group_calls, group_calls) != group_calls;
+        let mut round = Round { heard: changes.count, written: None, has_group_calls };
+        let mut names = changes.names()?.peekable();
+        while names.peek().is_some() {
+            let batch = names.by_ref().take(BATCH_KEYS).collect::<Result<Vec<_>, _>>()?;
+            round.written = Box::pin(self.copy(&batch)).await?.or(round.written);
+            self.progress.update(0, || follower.lag(self.import));
+        }
+        if has_group_calls || group_calls.is_none() {
             // Reading a stream remembers it again.
             let streams = Vec::from_iter(std::mem::take(&mut self.import.findings.streams));
             for batch in streams.chunks(BATCH_KEYS) {
-                self.copy(batch, patcher).await?;
+                Box::pin(self.copy(batch)).await?;
             }
         }
-        if self.import.findings.unsettled == 0 {
-            self.caught_up = changes.as_of;
+        if self.import.findings.unsettled.is_empty() {
+            follower.caught_up = changes.as_of;
         }
-        progress.update(0, || self.lag());
+        self.progress.update(0, || follower.lag(self.import));
         Ok(round)
     }
 
     /// Copies or deletes these keys in each database. Returns one that Redis has, if there is one.
-    async fn copy(&mut self, names: &[Bytes], patcher: &Patcher<'_>) -> Result<Option<Bytes>, Error> {
-        let import = &mut self.import;
+    async fn copy(&mut self, names: &[Bytes]) -> Result<Option<Bytes>, Error> {
+        let import = &mut *self.import;
         let mut written = None;
         for route in import.routes.clone() {
-            let unsettled = import.findings.unsettled;
             let mut into = Destination::new(import.cluster, route, true, 0);
             let mut copied = HashSet::new();
             for server in 0..import.sources.all.len() {
@@ -275,18 +274,52 @@ impl<'a> Follower<'a> {
                 let keys = import.sources.keys_of(server, names);
                 copied.extend(Box::pin(import.copy(server, &keys, &mut into)).await?);
             }
-            let is_gone =
-                |name: &&Bytes| !copied.contains(*name) && route.keyspace().misfit_of_name(name).is_none();
+            let is_gone = |name: &&Bytes| {
+                !copied.contains(*name)
+                    && !import.findings.unsettled.contains(*name)
+                    && route.keyspace().misfit_of_name(name).is_none()
+            };
             let gone = Vec::from_iter(names.iter().filter(is_gone).cloned());
-            let torn = gone.first().filter(|_| import.findings.unsettled > unsettled).cloned();
-            import.sources.all[0].keep_alive(Box::pin(into.patch(gone, patcher))).await?;
-            written = copied.into_iter().next().or(torn).or(written);
+            import.sources.all[0].keep_alive(Box::pin(into.patch(gone, &self.patcher))).await?;
+            written = copied.into_iter().next().or(written);
         }
         Ok(written)
     }
+}
 
-    fn lag(&self) -> String {
-        format!("following: DKVS is {:.1} s behind Redis", self.caught_up.elapsed().as_secs_f64())
+impl Follower {
+    async fn begin(import: &mut Import<'_>) -> Result<(Self, Copied), Error> {
+        for source in &import.sources.all {
+            let refuse = |reason: &str| Err(source.redis.peer.failed(reason));
+            if source.info.text("run_id").is_none() {
+                return refuse(
+                    "--follow needs INFO with a run_id, to notice a restart. Allow it, or import without --follow",
+                );
+            }
+            if source.budget().await?.eviction_len.is_some_and(|free| free < FREE_MIN)
+                && !import.options.may_lose
+            {
+                return refuse(&format!(
+                    "it has less than {} MiB free, so its reports of changes could make it evict keys. Raise its maxmemory, \
+                     follow a replica, or add --allow-loss",
+                    FREE_MIN >> 20
+                ));
+            }
+        }
+        let caught_up = Instant::now();
+        let listener = Listener::start(import.sources.topology.clone()).await?;
+        let group_calls = calls_of(&import.sources, &GROUP_COMMANDS);
+        let swap_calls = calls_of(&import.sources, &["swapdb"]);
+        let copied = import.copy_all().await?;
+        Ok((Self { listener, group_calls, swap_calls, caught_up }, copied))
+    }
+
+    fn lag(&self, import: &Import<'_>) -> String {
+        let busy = import.findings.unsettled.first();
+        let reason = busy
+            .map(|key| format!(", as \"{}\" changes during each read", key_text(key)))
+            .unwrap_or_default();
+        format!("following: DKVS is {:.1} s behind Redis{reason}", self.caught_up.elapsed().as_secs_f64())
     }
 }
 
@@ -299,11 +332,8 @@ fn calls_of(sources: &Sources, commands: &[&str]) -> Option<u64> {
 
 /// A Redis without persistence restarts empty, and the cluster then has the only copy.
 fn check_not_emptied(before: &Sources, now: &Sources) -> Result<(), Error> {
-    let run_ids = |sources: &Sources| {
-        Vec::from_iter(sources.all.iter().map(|it| it.info.text("run_id").map(String::from)))
-    };
     let [had, has] = [before, now].map(|sources| sources.sum(Info::key_count));
-    if run_ids(before) == run_ids(now) || 2 * has >= had {
+    if 2 * has >= had {
         return Ok(());
     }
     Err(Error::NotChanged(format!(

@@ -42,10 +42,11 @@ pub struct ImportOptions {
     pub follows: bool,
 }
 
-/// An import from one generation of a Redis's processes.
 pub(super) struct Import<'a> {
     pub(super) cluster: &'a Cluster,
-    options: ImportOptions,
+    pub(super) options: ImportOptions,
+    /// Whether the databases of its routes have only what it has written there.
+    has_copied: bool,
     pub(super) sources: Sources,
     pub(super) routes: Vec<Route>,
     /// Whether the user has named the only route.
@@ -61,8 +62,8 @@ pub(super) struct Findings {
     pub(super) left_out: LeftOut,
     /// Whether the keys that change are read again later, and so are not left out.
     follows: bool,
-    /// The number of those keys.
-    pub(super) unsettled: u64,
+    /// The names of those keys.
+    pub(super) unsettled: BTreeSet<Bytes>,
     /// The names of all streams, if the import follows.
     pub(super) streams: HashSet<Bytes>,
     /// The length and the name of the longest string that was read since the last check.
@@ -97,7 +98,16 @@ impl<'a> Import<'a> {
         };
         let findings = Findings { follows: options.follows, ..Findings::default() };
         let is_whole = !seed.url.names_database;
-        Ok(Self { cluster, options, sources, routes, is_named: named.is_some(), is_whole, findings })
+        Ok(Self {
+            cluster,
+            options,
+            has_copied: false,
+            sources,
+            routes,
+            is_named: named.is_some(),
+            is_whole,
+            findings,
+        })
     }
 
     pub(super) fn note_caveats(&self) {
@@ -112,10 +122,10 @@ impl<'a> Import<'a> {
     /// Copies all keys of all routes.
     pub(super) async fn copy_all(&mut self) -> Result<Copied, Error> {
         self.survey().await?;
+        let may_replace = self.options.may_replace || self.has_copied;
         let mut destinations = Vec::new();
         for route in self.routes.clone() {
-            let mut into =
-                Destination::new(self.cluster, route, self.options.may_replace, destinations.len());
+            let mut into = Destination::new(self.cluster, route, may_replace, destinations.len());
             Box::pin(self.scan(&mut into)).await?;
             Box::pin(self.find_extra(&mut into)).await?;
             into.compare().await?;
@@ -140,6 +150,7 @@ impl<'a> Import<'a> {
             copied.known += into.effects.known;
             copied.deleted += into.effects.extra.keys;
         }
+        self.has_copied = true;
         Ok(copied)
     }
 
@@ -198,6 +209,14 @@ impl<'a> Import<'a> {
             if !self.is_named && database < REDIS_DATABASES.end.into() {
                 let route = Route::new(self.cluster, database, database).await?;
                 if self.routes.iter().all(|other| other.section != route.section) {
+                    if self.has_copied
+                        && !self.options.may_replace
+                        && self.cluster.is_in_use(route.section).await?
+                    {
+                        return Err(Error::NotChanged(format!(
+                            "database {database} has got keys both in Redis and here. To replace those here, add --yes"
+                        )));
+                    }
                     self.routes.push(route);
                     continue;
                 }
@@ -305,8 +324,10 @@ impl Findings {
                     entries.push(ImportedKey { key: found.key, kind, value, expires });
                 }
                 Outcome::Gone => {}
-                Outcome::Torn if self.follows => self.unsettled += 1,
-                Outcome::Misfit(reason) if self.follows && reason == CHANGED => self.unsettled += 1,
+                Outcome::Torn if self.follows => _ = self.unsettled.insert(found.key),
+                Outcome::Misfit(reason) if self.follows && reason == CHANGED => {
+                    self.unsettled.insert(found.key);
+                }
                 Outcome::Torn => self.left_out.add(KEPT_CHANGING, &found.key),
                 Outcome::Misfit(reason) => self.left_out.add(&reason, &found.key),
             }

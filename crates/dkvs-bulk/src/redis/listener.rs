@@ -5,10 +5,15 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::iter::from_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use dkvs::Bytes;
+use dkvs::register::Value;
+use dkvs_commands::EntryOrder;
+use dkvs_commands::transaction::KeyRecord;
+use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_resp::Reply;
 use futures::future::try_join_all;
 use tokio::runtime::Builder;
@@ -34,8 +39,8 @@ pub(super) struct Listener(Arc<Mutex<Heard>>);
 
 /// The keys that have changed since the last call of [`Listener::take`]. Broadcasts do not tell their databases.
 pub(super) struct Changes {
-    /// The names, some of which may repeat.
-    pub(super) names: Sorted,
+    /// Entries of a directory, so that the keys of a batch share their pages. Some may repeat.
+    entries: Sorted,
     pub(super) count: u64,
     /// All changes before this moment have been heard.
     pub(super) as_of: Instant,
@@ -58,7 +63,7 @@ impl Listener {
         let heard = Arc::new(Mutex::new(Heard {
             recent: HashSet::new(),
             recent_len: 0,
-            older: Sorter::new(None),
+            older: Sorter::new(Some(EntryOrder::Directory)),
             older_count: 0,
             as_of: vec![Instant::now(); topology.servers()],
             failure: None,
@@ -84,37 +89,50 @@ impl Listener {
     /// Waits until all changes before `moment` are heard, and takes them. Fails if some may have been missed.
     pub(super) async fn take(&self, moment: Instant) -> Result<Changes, Error> {
         loop {
-            if let Some(changes) = lock(&self.0).take(moment)? {
-                return Ok(changes);
+            let taken = lock(&self.0).take(moment)?;
+            if let Some((entries, count, as_of)) = taken {
+                return Ok(Changes { entries: entries.finish()?, count, as_of });
             }
             sleep(PING_PAUSE).await;
         }
     }
 }
 
+impl Changes {
+    pub(super) fn names(&self) -> io::Result<impl Iterator<Item = io::Result<Bytes>>> {
+        let mut entries = self.entries.reader()?;
+        let name = |entry: Vec<u8>| Bytes::copy_from_slice(EntryOrder::Directory.name(&entry));
+        Ok(from_fn(move || entries.next().map(|entry| entry.map(name)).transpose()))
+    }
+}
+
 impl Heard {
-    fn add(&mut self, name: Bytes) -> io::Result<()> {
+    fn add(&mut self, name: Bytes) -> Result<(), Error> {
+        if name.len() > KEY_LEN_MAX {
+            return Err(Error::Redis(format!("a key with a name of more than {KEY_LEN_MAX} bytes")));
+        }
         let len = name.len() + NAME_OVERHEAD;
         if self.recent.insert(name) {
             self.recent_len += len;
         }
-        if self.recent_len > RECENT_LEN_MAX { self.spill() } else { Ok(()) }
+        if self.recent_len > RECENT_LEN_MAX { Ok(self.spill()?) } else { Ok(()) }
     }
 
     fn spill(&mut self) -> io::Result<()> {
         self.recent_len = 0;
         self.older_count += self.recent.len() as u64;
-        std::mem::take(&mut self.recent).iter().try_for_each(|name| self.older.push(name))
+        let record = KeyRecord { value: Value::string(Bytes::new()), revision: 0, timekeeper: 0 };
+        std::mem::take(&mut self.recent).iter().try_for_each(|name| self.older.push(&record.encode(name)))
     }
 
-    fn take(&mut self, moment: Instant) -> Result<Option<Changes>, Error> {
+    fn take(&mut self, moment: Instant) -> Result<Option<(Sorter, u64, Instant)>, Error> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
         let Some(&as_of) = self.as_of.iter().min().filter(|as_of| **as_of >= moment) else { return Ok(None) };
         self.spill()?;
-        let names = std::mem::replace(&mut self.older, Sorter::new(None)).finish()?;
-        Ok(Some(Changes { names, count: std::mem::take(&mut self.older_count), as_of }))
+        let entries = std::mem::replace(&mut self.older, Sorter::new(Some(EntryOrder::Directory)));
+        Ok(Some((entries, std::mem::take(&mut self.older_count), as_of)))
     }
 }
 

@@ -234,9 +234,10 @@ impl<'a> Writer<'a> {
             Ok(())
         };
         match source.redis.send(&requests, check_all).await {
-            Err(Error::Redis(reason)) => {
-                Err(Error::Redis(format!("{reason}. It now has a part of the keys: export again with --yes")))
-            }
+            Err(Error::Redis(reason)) => Err(Error::Redis(format!(
+                "{}. It now has a part of the keys: export again with --yes",
+                reason.trim_end_matches('.')
+            ))),
             sent => sent,
         }
     }

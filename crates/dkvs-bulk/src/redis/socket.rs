@@ -123,6 +123,9 @@ impl Certificates {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors are rare, and rustls words them")]
 pub(super) fn explained(error: &io::Error, url: &RedisUrl) -> String {
     use CertificateError as Refusal;
+    if url.is_tls && error.kind() == io::ErrorKind::TimedOut {
+        return format!("{error}; if it has no TLS, use redis://");
+    }
     let Some(refusal) = certificate_error(error) else { return error.to_string() };
     let host = &url.host;
     let reason = match refusal {

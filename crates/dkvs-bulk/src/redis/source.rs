@@ -41,6 +41,8 @@ pub(super) struct Source {
     pub(super) info: Info,
     /// The reply at the last [refresh](Self::refresh).
     pub(super) latest: Info,
+    /// The evictions that the import has not witnessed.
+    pub(super) evicted_before: u64,
     pub(super) settings: Settings,
     budget: Cell<Option<(Instant, Budget)>>,
     /// A cap on the window, learned from closed connections, for limits that Redis enforces but does not report.
@@ -54,6 +56,7 @@ impl Source {
         let info = Info::of(&redis, "all").await?;
         let source = Self {
             latest: info.clone(),
+            evicted_before: info.number("evicted_keys").unwrap_or(0),
             info,
             settings: Settings::of(&redis).await?,
             redis,

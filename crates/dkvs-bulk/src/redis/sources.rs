@@ -77,8 +77,22 @@ impl Sources {
 
     /// The keys that were evicted between the opening and the last refresh.
     pub(super) fn evicted(&self) -> u64 {
-        let evicted = |info: &Info| info.number("evicted_keys").unwrap_or(0);
-        self.all.iter().map(|source| evicted(&source.latest).saturating_sub(evicted(&source.info))).sum()
+        let evicted = |source: &Source| source.latest.number("evicted_keys").unwrap_or(0);
+        self.all.iter().map(|source| evicted(source).saturating_sub(source.evicted_before)).sum()
+    }
+
+    /// Goes on counting the evictions of `earlier`. Returns whether all its masters are still the same processes.
+    pub(super) fn continue_from(&mut self, earlier: &Self) -> bool {
+        let mut same_count = 0;
+        for source in &mut self.all {
+            if let Some(same) =
+                earlier.all.iter().find(|it| it.info.text("run_id") == source.info.text("run_id"))
+            {
+                source.evicted_before = same.evicted_before;
+                same_count += 1;
+            }
+        }
+        same_count == earlier.all.len()
     }
 }
 

@@ -34,7 +34,7 @@ impl Verdict {
         }
         if !survey.databases.is_empty() {
             verdict.next.push(format!(
-                "dkvs-client import {}{}",
+                "dkvs-client import --follow {}{}",
                 quoted(&one_line(&url.example())),
                 options(files)
             ));
