@@ -11,13 +11,14 @@ use dkvs_commands::Event;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_core::eviction::Eviction;
 use dkvs_core::keyspace::RegisterName;
+use dkvs_driver::register::PageMemory;
 use dkvs_metrics::Budget;
 use dkvs_resp::Reply;
 use dkvs_transaction::backpressure::{BYTES_MAX, Backpressure};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::hooks::{CommitStatus, Hooks, Notes};
 use dkvs_transaction::jobs::{Job, Procedure, Returned};
-use dkvs_transaction::{BundleSizes, Transactions, machine};
+use dkvs_transaction::{BundleSizes, Transactions};
 use futures::future::BoxFuture;
 
 use super::IncomingBundle;
@@ -29,6 +30,9 @@ use crate::format::number_of;
 /// A batch ends at this many keys or bytes, so that other clients of the bundle wait only briefly for it.
 const BATCH_KEYS_MAX: usize = 2_000;
 const BATCH_LEN_MAX: usize = 2 << 20;
+
+/// This holds the upper levels of a directory with ten million keys.
+const PAGE_CACHE_LEN: usize = 96 << 20;
 
 /// Begins patches. It keeps the cache of pages between them.
 pub(crate) struct Patcher<'a> {
@@ -57,7 +61,7 @@ impl<'a> Patcher<'a> {
             cluster.client.driver().clone(),
             Backpressure::new(cluster.client.timeout(), Budget::new(BYTES_MAX)),
             Arc::default(),
-            machine::page_memory(),
+            PageMemory::with_cache_of(PAGE_CACHE_LEN),
             BundleSizes::new(Eviction::default()),
             Arc::new(NoClients),
         );
@@ -141,6 +145,11 @@ impl Procedure for Batch {
     }
 
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
+        // An attempt that lacks pages is repeated, so it only looks for them.
+        self.changes.iter().try_for_each(|(name, _)| copy.has(name).map(drop))?;
+        if copy.has_missed() {
+            return Err(Failure::PAGE_MISS);
+        }
         // Each key comes once, and its neighbors with it, so the log would save no write.
         copy.bypass_log();
         for (name, value) in &self.changes {
