@@ -53,7 +53,7 @@ proc r {args} {
 # The tests of tracking share their connections. Those of the known differences would leave messages in them, or take
 # them away, and so fail most of the others.
 if {$::env(UNIT) eq "unit/tracking"} {
-    lappend ::skiptests {/BCAST|bcast|about all the keys|of expired keys|[Ff]lush|after response|eviction|interleaved|evacuate|info is correct}
+    lappend ::skiptests {/[Ff]lush|after response|eviction|interleaved|evacuate|info is correct}
 }
 
 set ::curfile tests/$::env(UNIT).tcl

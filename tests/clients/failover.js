@@ -36,7 +36,16 @@ async function nodeRedisAtDefaults(sentinelRootNodes, password) {
   return client;
 }
 
+async function ioredisCluster(servers, password) {
+  const { Cluster } = require('ioredis');
+  const client = new Cluster(servers, { redisOptions: { password, connectTimeout: 500, socketTimeout: 500 } });
+  // CLIENT INFO would go to any node.
+  client.client = async () => `laddr=${client.slots[0][0]}`;
+  return client.on('error', (error) => console.warn(error.message));
+}
+
 const MODES = {
+  'ioredis cluster': ioredisCluster,
   ioredis, 'ioredis at defaults': ioredisAtDefaults, 'node-redis': nodeRedis, 'node-redis at defaults': nodeRedisAtDefaults,
 };
 

@@ -7,6 +7,7 @@ import time
 from itertools import pairwise
 
 import redis
+from redis.cluster import ClusterNode
 
 
 def through_sentinel(servers, credential):
@@ -26,9 +27,24 @@ def through_haproxy(servers, credential):
     return redis.Redis(*servers[0], password=credential, socket_timeout=None)
 
 
+def through_cluster(servers, credential):
+    options = {"socket_timeout": 0.5, "socket_connect_timeout": 0.5, "password": credential}
+    client = redis.RedisCluster(startup_nodes=[ClusterNode(*server) for server in servers], **options)
+    return client
+
+
+def present_server():
+    return client.get_node_from_key(key).name if mode.endswith("cluster") else client.client_info()["laddr"]
+
+
 mode, key, credential, *addresses = sys.argv[1:]
 servers = [(host, int(port)) for host, port in (address.split(":") for address in addresses)]
-modes = {"redis-py": through_sentinel, "redis-py at defaults": with_defaults, "HAProxy": through_haproxy}
+modes = {
+    "redis-py": through_sentinel,
+    "redis-py at defaults": with_defaults,
+    "redis-py cluster": through_cluster,
+    "HAProxy": through_haproxy,
+}
 client = modes[mode](servers, credential)
 signals = []
 signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
@@ -38,7 +54,7 @@ while not signals:
     try:
         sums.append(client.incr(key))
         times.append(time.monotonic())
-        if len(sums) % 5 == 0 and (now := client.client_info()["laddr"]) != server:
+        if len(sums) % 5 == 0 and (now := present_server()) != server:
             print("moves to" if server else "uses", now, file=sys.stderr, flush=True)
             server = now
     except redis.RedisError as error:

@@ -102,6 +102,7 @@ mod network {
 }
 
 mod notifications {
+    mod broadcast_stories;
     mod pubsub_stories;
     mod tracking_stories;
 }

@@ -120,6 +120,7 @@ mod redis {
     mod coalescing_tier1;
     mod limits_tier1;
     mod long_replies_tier1;
+    mod monitor_tier1;
     mod numbering_tier1;
     mod quorum_keys_tier1;
     mod replies_tier1;

@@ -122,6 +122,7 @@ mod quorums {
 
 mod redis {
     mod connections_tier2;
+    mod geo_tier2;
     mod limits_tier2;
     mod memory_tier2;
     mod quorum_keys_tier2;

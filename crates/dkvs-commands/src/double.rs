@@ -50,7 +50,8 @@ pub fn double_text(number: f64) -> String {
 }
 
 /// Parses a score or a weight. `None` also for a number that rounds to zero or infinity.
-pub(crate) fn exact(text: &[u8]) -> Option<f64> {
+#[must_use]
+pub fn exact(text: &[u8]) -> Option<f64> {
     let (number, is_in_range) = parse(text)?;
     if is_in_range { Some(number) } else { None }
 }

@@ -42,7 +42,9 @@ impl Event {
     pub(crate) const TTL_SET: Self = Self::of('g', "expire");
     pub(crate) const TTL_REMOVED: Self = Self::of('g', "persist");
 
-    pub(crate) const fn of(class: char, name: &'static str) -> Self {
+    /// The event with this name, which the flag `class` of `notify-keyspace-events` chooses.
+    #[must_use]
+    pub const fn of(class: char, name: &'static str) -> Self {
         Self { class, name }
     }
 }

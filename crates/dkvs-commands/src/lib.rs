@@ -58,7 +58,7 @@ pub use collections::{
     SeveralKeys, StreamDecoder, StreamElement, StreamEncoder, StreamRead,
 };
 pub use command::Command;
-pub use double::{Double, double_text};
+pub use double::{Double, double_text, exact as exact_double};
 pub use error::{CommandError, ParseError, StreamError, TimedCommand};
 pub use events::{Event, EventFlags};
 pub use expiry::{Conditions, Lifetime, Time, Unit};

@@ -328,6 +328,7 @@ fn redis_settings(settings: &Settings, is_local: bool, numbering: Numbering) -> 
         eviction: settings.eviction.clone(),
         evicted_keys: settings.evicted_keys.clone(),
         master_name: config.redis_master_name.clone(),
+        is_cluster: config.redis_cluster,
         announce: settings.redis_announce.clone(),
         inbox: settings.redis_inbox.clone(),
         metrics: settings.redis_metrics.clone(),

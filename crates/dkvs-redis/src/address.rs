@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use sha1::{Digest, Sha1};
+
 /// Where clients reach a front end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
@@ -12,6 +14,14 @@ pub struct Address {
 }
 
 impl Address {
+    /// Forty hex digits, as clients expect of a server's id.
+    pub(crate) fn id(&self) -> String {
+        Sha1::digest(format!("{}:{}", self.host, self.port))
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
+    }
+
     /// The host is empty for a wildcard address.
     pub(crate) fn of(address: SocketAddr) -> Self {
         let ip = address.ip().to_canonical();

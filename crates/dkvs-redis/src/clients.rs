@@ -84,6 +84,8 @@ pub(crate) struct About {
     pub(crate) redirect: Option<u64>,
     /// `CLIENT NO-EVICT`: whether it stays connected while it reads no replies and others need the memory.
     pub(crate) has_no_evict: bool,
+    /// Whether it has sent `MONITOR`.
+    pub(crate) is_monitor: bool,
     pub(crate) state: Activity,
     /// When `state` was last set.
     pub(crate) changed: Instant,
@@ -135,6 +137,7 @@ impl Clients {
             subscriptions: [0; 3],
             redirect: None,
             has_no_evict: false,
+            is_monitor: false,
             state: Activity::Idle,
             changed: now,
         };
@@ -210,8 +213,8 @@ impl Clients {
             credentials.shown(credential.as_ref().unwrap_or(&open));
             let max = match state {
                 Activity::Idle if credential.is_none() && !credentials.is_open() => Some(STALL_MAX),
-                // A subscriber only listens, so its silence means nothing.
-                Activity::Idle if about.is_subscriber() => None,
+                // A subscriber or a monitor only listens, so its silence means nothing.
+                Activity::Idle if about.is_subscriber() || about.is_monitor => None,
                 Activity::Idle => idle_max,
                 Activity::Stalled => Some(STALL_MAX),
                 Activity::Busy => None,
@@ -287,6 +290,7 @@ impl Client {
         let idle = changed.elapsed().as_secs();
         let [sub, psub, ssub] = about.subscriptions;
         let marks = [
+            (about.is_monitor, 'O'),
             (about.is_subscriber(), 'P'),
             (queued.is_some(), 'x'),
             (about.redirect.is_some(), 't'),

@@ -41,6 +41,8 @@ pub struct Config {
     pub evicted_keys: Arc<AtomicU64>,
     /// The name by which Sentinel clients ask for the master.
     pub master_name: String,
+    /// Whether the front end describes itself as a node of a Redis Cluster.
+    pub is_cluster: bool,
     /// The address to announce to Sentinel clients. `None` announces the address to which each client has connected.
     pub announce: Option<Address>,
     /// The queue through which the server of this process delivers the requests of other front ends.
@@ -64,9 +66,17 @@ impl Default for Config {
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),
             master_name: "mymaster".into(),
+            is_cluster: false,
             announce: None,
             inbox: Inbox::default(),
             metrics: Arc::default(),
         }
+    }
+}
+
+impl Config {
+    /// The mode that `HELLO` and `INFO` report.
+    pub(crate) fn mode(&self) -> &'static str {
+        if self.is_cluster { "cluster" } else { "standalone" }
     }
 }

@@ -30,6 +30,7 @@ use crate::keyspace::atomic::{Audience, Registers};
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::quorum::{Edits, QuorumClient, Reads, Writes};
+use crate::monitors::Monitors;
 use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
@@ -57,6 +58,7 @@ pub(crate) struct FrontEnd {
     pub(crate) peers: Arc<Peers>,
     pub(crate) drain: Arc<Drain>,
     pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) monitors: Arc<Monitors>,
     pub(crate) command_stats: Arc<CommandStats>,
     pub(crate) busy_keys: Arc<BusyKeys>,
     /// The number of keys under each stored number, as `INFO` last estimated it.
@@ -124,6 +126,7 @@ impl FrontEnd {
             peers,
             drain: Arc::default(),
             slow_log: Arc::new(SlowLog::new()),
+            monitors: Monitors::new(),
             command_stats: Arc::new(command_stats),
             busy_keys: Arc::default(),
             register_counts: Arc::new(std::array::from_fn(|_| AtomicU64::new(0))),
@@ -216,7 +219,7 @@ impl FrontEnd {
         let is_draining = self.drain.reason().is_some();
         self.config.metrics.set_draining(is_draining);
         // A draining front end may miss the writes of others, so its clients must drop the keys that they cache.
-        if is_draining && self.tracking.entry_count() > 0 {
+        if is_draining && self.tracking.reader_count() > 0 {
             let tracking = self.tracking.clone();
             tokio::spawn(async move { tracking.invalidate_all().await });
         }

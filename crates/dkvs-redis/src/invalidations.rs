@@ -1,4 +1,4 @@
-//! One connection's queue of invalidation messages, for client-side caching.
+//! One connection's queue of invalidation messages, for client-side caching. A [monitor](crate::monitors) gets its lines there too.
 //!
 //! An invalidation must not overtake the reply that it makes stale, or the client would cache that reply forever. So
 //! each invalidation carries the number of that reply's command, and the connection dequeues it only after writing the
@@ -32,10 +32,12 @@ pub(crate) struct Invalidations {
 }
 
 pub(crate) enum Notice {
-    /// This key may have changed.
-    Stale(Bytes),
+    /// These keys may have changed. `None` stands for all keys.
+    Stale(Option<Vec<Bytes>>),
     /// The connection with this id, to which the invalidations were redirected, has closed.
     RedirectBroken(u64),
+    /// A line for a monitor.
+    Command(String),
 }
 
 /// A notice in the queue.
@@ -63,8 +65,12 @@ impl Invalidations {
         if waiting.len > len_max {
             return Err(TooFarBehind);
         }
-        let key_len = if let Notice::Stale(key) = &notice { key.len() } else { 0 };
-        let charge = budget.charge(size_of::<Queued>() + key_len);
+        let len = match &notice {
+            Notice::Stale(keys) => keys.iter().flatten().map(|key| size_of::<Bytes>() + key.len()).sum(),
+            Notice::RedirectBroken(_) => 0,
+            Notice::Command(line) => line.len(),
+        };
+        let charge = budget.charge(size_of::<Queued>() + len);
         waiting.len += charge.amount();
         waiting.queue.push_back(Queued { notice, after, charge });
         self.has_any.store(true, Ordering::Release);
@@ -99,11 +105,14 @@ impl Invalidations {
 impl Queued {
     /// The push message for the client. `None` if the client could not distinguish it from a reply.
     pub(crate) fn into_message(self, version: Version, is_subscriber: bool) -> Option<Reply> {
-        let keys = |key| Reply::Array(vec![Reply::Bulk(key)]);
+        let list = |keys: Option<Vec<Bytes>>| {
+            keys.map_or(Reply::Null, |keys| Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
+        };
         let parts = match (self.notice, version) {
-            (Notice::Stale(key), Version::Three) => vec![Reply::text("invalidate"), keys(key)],
-            (Notice::Stale(key), Version::Two) if is_subscriber => {
-                vec![Reply::text("message"), Reply::text(CHANNEL), keys(key)]
+            (Notice::Command(line), _) => return Some(Reply::Status(line.into())),
+            (Notice::Stale(keys), Version::Three) => vec![Reply::text("invalidate"), list(keys)],
+            (Notice::Stale(keys), Version::Two) if is_subscriber => {
+                vec![Reply::text("message"), Reply::text(CHANNEL), list(keys)]
             }
             (Notice::RedirectBroken(id), Version::Three) => {
                 vec![Reply::text("tracking-redir-broken"), Reply::Integer(id.cast_signed())]

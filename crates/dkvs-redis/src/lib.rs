@@ -27,6 +27,7 @@ mod invalidations;
 mod keyspace;
 mod listener;
 mod metrics;
+mod monitors;
 mod peers;
 mod pubsub;
 mod request_budget;

@@ -142,6 +142,7 @@ async fn run(
     background.spawn(front_end.registers.transactions.clone().purge_in_background());
     background.spawn(front_end.registers.transactions.clone().evict_in_background());
     background.spawn(front_end.registers.clone().follow_tracked_keys());
+    background.spawn(front_end.registers.clone().follow_for_broadcasts());
     background.spawn(front_end.tracking.clone().run());
     background.spawn(front_end.peers.clone().announce_held_up());
     let threads = Threads::new(front_end.clone(), others);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dkvs_commands::transaction::Note;
 use dkvs_core::ring::servers::ServerName;
+use dkvs_proto::page::PageId;
 use futures::future::BoxFuture;
 
 use crate::jobs::Transaction;
@@ -47,14 +48,21 @@ pub enum CommitStatus {
 pub struct Notes<'a> {
     /// The notes in their order. They name a transaction by its index in the batch.
     pub all: &'a [Note],
-    transactions: &'a [Arc<Transaction>],
+    /// Set if the notes have all writes of the commit, and it leaves some keys.
+    pub roots: Option<Roots>,
+    pub(crate) transactions: &'a [Arc<Transaction>],
+}
+
+/// The roots of a bundle's tree around one commit. No two commits make the same root.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Roots {
+    /// `None` for an empty bundle.
+    pub before: Option<PageId>,
+    /// The root that the commit makes.
+    pub after: PageId,
 }
 
 impl<'a> Notes<'a> {
-    pub(crate) fn new(all: &'a [Note], transactions: &'a [Arc<Transaction>]) -> Self {
-        Self { all, transactions }
-    }
-
     /// The command that came with the transaction at `index`, if its client has tracking.
     pub fn tracked<T: Tracked>(self, index: usize) -> Option<&'a T> {
         let tracked: &dyn Any = self.transactions[index].tracked.as_deref()?;

@@ -44,6 +44,12 @@ const EXAMPLES: &str = "\
     NOT @a @b | BITOP
     @a BEFORE 1 1 | LINSERT
     @a 0 1 | LSET
+    @a 0 0 m | GEOADD
+    @a m m | GEODIST GEOHASH GEOPOS
+    @a 0 0 1 km | GEORADIUS GEORADIUS_RO
+    @a m 1 km | GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO
+    @a FROMLONLAT 0 0 BYRADIUS 1 km | GEOSEARCH
+    @a @b FROMLONLAT 0 0 BYRADIUS 1 km | GEOSEARCHSTORE
     @a @b LEFT LEFT | LMOVE
     @a @b LEFT LEFT 1 | BLMOVE
     2 @a @b LEFT | LMPOP
@@ -185,7 +191,7 @@ async fn the_tables_tell_known_commands_from_unknown_ones() {
     let listed =
         rows("Commands").into_iter().flat_map(|row| names(row[1])).filter(|name| !name.contains(' '));
     // These only tell tools that their feature is absent, so the second table has them.
-    let stubs = ["CLUSTER", "FUNCTION", "LATENCY", "MODULE"];
+    let stubs = ["FUNCTION", "LATENCY", "MODULE"];
     assert_eq!(listed.chain(stubs).collect::<BTreeSet<_>>(), served);
 
     for name in rows("Missing commands").into_iter().flat_map(|row| names(row[1])) {

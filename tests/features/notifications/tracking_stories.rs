@@ -16,19 +16,19 @@ use crate::helpers::redis_stage::{Redis, bundle_owners};
 use crate::helpers::register_stage::{play, wall_ms};
 use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, layout, play_with};
 
-async fn select(front_end: &Redis, db: u8) -> Redis {
+pub(super) async fn select(front_end: &Redis, db: u8) -> Redis {
     let mut redis = front_end.another();
     assert_eq!(redis.ask(&format!("SELECT {db}")).await, "+OK");
     redis
 }
 
-async fn another_front_end(stage: &Stage) -> Redis {
+pub(super) async fn another_front_end(stage: &Stage) -> Redis {
     let client = stage.client_at('w', ClientConfig::default());
     client.driver().set_wall_clock(Arc::new(wall_ms));
     Redis::start(&client).await
 }
 
-async fn tracker(front_end: &Redis, db: u8, options: &str) -> Redis {
+pub(super) async fn tracker(front_end: &Redis, db: u8, options: &str) -> Redis {
     let mut redis = select(front_end, db).await;
     redis.ask("HELLO 3").await;
     assert_eq!(redis.ask(&format!("CLIENT TRACKING ON {options}")).await, "+OK");
@@ -36,7 +36,7 @@ async fn tracker(front_end: &Redis, db: u8, options: &str) -> Redis {
 }
 
 /// All that has come once these commands have their replies. An invalidation is `!` and its key.
-async fn talk(redis: &mut Redis, commands: &str) -> String {
+pub(super) async fn talk(redis: &mut Redis, commands: &str) -> String {
     let mut all = redis.ask(&format!("{}\r\nECHO end", commands.replace("; ", "\r\n"))).await;
     while !all.contains("$3 end") {
         let more = redis.ask("").await;
@@ -48,7 +48,7 @@ async fn talk(redis: &mut Redis, commands: &str) -> String {
 }
 
 /// What has come within some time.
-async fn news(redis: &mut Redis, time: Duration) -> String {
+pub(super) async fn news(redis: &mut Redis, time: Duration) -> String {
     sleep(time).await;
     talk(redis, "").await
 }

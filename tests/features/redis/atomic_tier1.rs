@@ -281,10 +281,10 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         (format!("SET l {text}; LCS l l"), "LCS/limit"),
         ("EVAL ::a 0; EVAL repeat\tuntil(false) 0".into(), "EVAL/limit"),
         ("SELECT 100; MULTI; BRPOPLPUSH a b 0".into(), "BRPOPLPUSH/several_keys"),
-        ("geopos a 1".into(), "GEOPOS/unsupported"),
+        ("httl a 1".into(), "HTTL/unsupported"),
         ("FUNCTION LOAD x".into(), "FUNCTION LOAD/unsupported"),
-        ("EVAL redis.call('GEOPOS',KEYS[1]) 1 a".into(), "EVAL/unsupported"),
-        ("CLIENT TRACKING ON BCAST".into(), "CLIENT TRACKING/unsupported"),
+        ("EVAL redis.call('HTTL',KEYS[1]) 1 a".into(), "EVAL/unsupported"),
+        ("SELECT 100; CLIENT TRACKING ON BCAST".into(), "CLIENT TRACKING/unsupported"),
         ("CONFIG SET maxmemory 1".into(), "CONFIG SET/unsupported"),
         // Redis refuses these too.
         ("SET s x; INCR s; LPUSH s 1; GET; GETT a; CLIENT NONSENSE".into(), ""),

@@ -104,10 +104,9 @@ async fn every_command_has_the_keys_that_it_has_in_redis() {
         }
         for request in requests {
             let [theirs, ours] = [theirs.reply().await, ours.reply().await];
-            // DKVS lacks the subcommands of CLUSTER, and answers for all of them.
             // Redis 7.0 finds no keys in a `PFMERGE` without sources, although it runs one.
             let is_bare_merge = name == "pfmerge" && request.split(' ').count() == 4;
-            if theirs != ours && name != "cluster" && !is_bare_merge {
+            if theirs != ours && !is_bare_merge {
                 differences.push(format!("{request}: {theirs} in Redis, {ours} here"));
             }
         }

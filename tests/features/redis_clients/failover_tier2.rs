@@ -73,6 +73,11 @@ struct Counter {
 
 impl Servers {
     async fn start(fault: Fault) -> Self {
+        Self::start_with(fault, "").await
+    }
+
+    async fn start_with(fault: Fault, settings: &str) -> Self {
+        let settings = format!("cluster_key = \"cluster.key\"\n{settings}");
         let directory = tempfile::tempdir().unwrap();
         write_key(directory.path(), &secrets());
         let count = if fault == Fault::Removed { 4 } else { 3 };
@@ -81,8 +86,7 @@ impl Servers {
         let partition = partition_of(&name_of(stored, &bundle_key(stored)));
         // The ring follows from the ports, so this takes a few tries.
         let mut fleet = loop {
-            let fleet =
-                Fleet::new(&binary("dkvs-server"), directory.path(), count, "cluster_key = \"cluster.key\"");
+            let fleet = Fleet::new(&binary("dkvs-server"), directory.path(), count, &settings);
             if fleet.ring().group(partition).owners[0].as_usize() == 0 {
                 break fleet;
             }
@@ -220,6 +224,48 @@ async fn clients_leave_a_server_that_is_killed() {
 #[tokio::test]
 async fn clients_leave_a_server_that_is_frozen() {
     clients_move_away(Fault::Frozen).await;
+}
+
+#[tokio::test]
+async fn cluster_clients_leave_a_master_that_is_killed_or_frozen() {
+    let _guard = ONE_AT_A_TIME.lock().await;
+    for fault in [Fault::Killed, Fault::Frozen] {
+        let mut servers = Servers::start_with(fault, "redis_cluster = true").await;
+        for front_end in &servers.front_ends {
+            let names_master = async || {
+                let mut client = RawClient::connect(*front_end).await;
+                let slots = client.last(&format!("AUTH {}; CLUSTER SLOTS", credential(Role::Read))).await;
+                let master = format!("[[0, 16383, [127.0.0.1, {}, ", servers.front_ends[0].port());
+                (slots.starts_with(&master) && slots.matches("127.0.0.1").count() == 3).then_some(())
+            };
+            eventually("the first owner to be the master of two replicas", names_master).await;
+        }
+        let start = |(mode, program, module): (&str, _, _)| {
+            let mut program = client_program(program, &[module])?;
+            program
+                .args([mode, module, &credential(Role::Write)])
+                .args(servers.front_ends.iter().map(ToString::to_string));
+            Some(Counter {
+                mode: mode.into(),
+                key: module.into(),
+                process: Process::spawn(&mut program, Stdio::piped()),
+            })
+        };
+        let clients =
+            [("redis-py cluster", "failover.py", "redis"), ("ioredis cluster", "failover.js", "ioredis")];
+        let counters = Vec::from_iter(clients.into_iter().filter_map(start));
+        let first = format!("uses {}", servers.front_ends[0]);
+        let is_at_first =
+            |counter: &&Counter| counter.process.wait_for_log("uses 127.0.0.1:").contains(&first);
+        let hit = Vec::from_iter(counters.iter().filter(is_at_first));
+        servers.strike(fault);
+        for counter in hit {
+            counter.process.wait_for_log("moves to 127.0.0.1:");
+        }
+        for counter in counters {
+            servers.judge(fault, counter).await;
+        }
+    }
 }
 
 #[tokio::test]

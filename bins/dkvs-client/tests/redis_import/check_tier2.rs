@@ -53,18 +53,18 @@ fn each_obstacle_is_named_and_fails_the_check() {
         redis.ask(command);
     }
     redis.ask("PFADD visitors ada");
-    redis.ask("GEOADD places 0 0 ada");
+    redis.ask("SWAPDB 50 51");
     let all = check(&redis, ":secret", "");
     for part in [
         "in database 2, 1 keys, whose values have more than 67108864 bytes: long\n",
-        "do not work (unknown to DKVS):\n    GEOADD (1)\n",
+        "do not work (unknown to DKVS):\n    SWAPDB (1)\n",
         "This Redis does not fit:\n  - 1 key cannot be copied\n  - database 40 has keys",
     ] {
         assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
     }
     let json = check(&redis, ":secret", "/3 --json").json();
     assert_eq!((&json["ok"], &json["kind"]), (&json!(false), &json!("does_not_fit")), "{json}");
-    assert_eq!(names(&json["commands"]["refused"]), ["geoadd"]);
+    assert_eq!(names(&json["commands"]["refused"]), ["swapdb"]);
     assert!(names(&json["commands"]["work"]).contains(&"xadd"), "{json}");
 
     redis.ask("CONFIG RESETSTAT");

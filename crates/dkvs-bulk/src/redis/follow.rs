@@ -291,6 +291,9 @@ impl Follower {
     async fn begin(import: &mut Import<'_>) -> Result<(Self, Copied), Error> {
         for source in &import.sources.all {
             let refuse = |reason: &str| Err(source.redis.peer.failed(reason));
+            if source.info.text("dkvs_version").is_some() {
+                return refuse("it is DKVS, which does not report each change: import without --follow");
+            }
             if source.info.text("run_id").is_none() {
                 return refuse(
                     "--follow needs INFO with a run_id, to notice a restart. Allow it, or import without --follow",

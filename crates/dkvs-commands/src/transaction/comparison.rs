@@ -15,13 +15,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Descriptor, Page, PageId, key_of};
 
 use super::attempt_pages::AttemptPages;
 use super::bundle_prefetch::{BundlePrefetch, younger_pages};
 use super::miss::Miss;
+use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
 use crate::collections::bundle::log::Log;
+use crate::collections::bundle::log::record::LAP;
 use crate::tree::{FILL_MAX, PageMap, PageSource, Pager};
 
 /// Limits on the bytes of pages that one comparison reads, and that are kept for later comparisons.
@@ -41,6 +44,7 @@ pub struct BundleComparer {
 
 /// One version during a comparison.
 struct Side {
+    log: Option<Log>,
     /// The subtrees that may differ and are not read yet, each with the orders that it covers.
     open: BTreeMap<PageId, RangeInclusive<u64>>,
     read: Vec<Page>,
@@ -59,6 +63,49 @@ impl BundleComparer {
         is_wanted: impl Fn(RangeInclusive<u64>) -> bool,
         source: &AttemptPages,
     ) -> Result<Option<BTreeSet<u64>>, Miss> {
+        let Some([old, new]) = self.read(before, after, &is_wanted, source)? else { return Ok(None) };
+        let old_entries = old.entries(&is_wanted);
+        let new_entries = new.entries(&is_wanted);
+        let mut changed =
+            Log::differences(old.log.as_ref(), new.log.as_ref(), |order| is_wanted(order..=order));
+        changed.extend(old_entries.symmetric_difference(&new_entries).map(|entry| key_of(entry)));
+        Ok(Some(changed))
+    }
+
+    /// The names of all keys that were written or deleted, or `None` if that takes too many pages. A key that is absent
+    /// from both versions is found only while the log has its changes.
+    ///
+    /// # Errors
+    /// If a page is missing.
+    pub fn written_names(
+        &mut self,
+        before: Option<&Value>,
+        after: Option<&Value>,
+        source: &AttemptPages,
+    ) -> Result<Option<BTreeSet<Bytes>>, Miss> {
+        let has_keys = |orders: RangeInclusive<u64>| *orders.start() < LAP;
+        let Some([old, new]) = self.read(before, after, has_keys, source)? else { return Ok(None) };
+        let old_entries = old.entries(has_keys);
+        let new_entries = new.entries(has_keys);
+        let old_stored = revisions_in(old_entries.difference(&new_entries));
+        let new_stored = revisions_in(new_entries.difference(&old_entries));
+        let stored =
+            old_stored.keys().chain(new_stored.keys()).map(|name| (Bytes::copy_from_slice(name), false));
+        let names = Log::differing_names(old.log.as_ref(), new.log.as_ref()).into_iter().chain(stored);
+        // A key that the checkpoint has only moved keeps its revision.
+        let has_changed = |name: &[u8]| old.revision(name, &old_stored) != new.revision(name, &new_stored);
+        let written = names.filter(|(name, is_written)| *is_written || has_changed(name));
+        Ok(Some(written.map(|(name, _)| name).collect()))
+    }
+
+    /// Reads the logs of both versions, and the wanted pages in which their directories differ.
+    fn read(
+        &mut self,
+        before: Option<&Value>,
+        after: Option<&Value>,
+        is_wanted: impl Fn(RangeInclusive<u64>) -> bool,
+        source: &AttemptPages,
+    ) -> Result<Option<[Side; 2]>, Miss> {
         let pager = Pager::new(source, source.limits, source.ids);
         let [old_root, new_root] = [before, after].map(|bundle| Some(Descriptor::of(bundle?)?.root));
         let open = |root: Option<Child>| match (root, &self.log) {
@@ -69,8 +116,8 @@ impl BundleComparer {
             let missing = Vec::from_iter(pager.missing.take());
             return if missing.is_empty() { Ok(None) } else { Err(miss(before, after, missing)) };
         };
-        let mut old = Side::new(old_log.as_ref().map_or(old_root, Log::directory));
-        let mut new = Side::new(new_log.as_ref().map_or(new_root, Log::directory));
+        let mut old = Side::new(old_root, old_log);
+        let mut new = Side::new(new_root, new_log);
         let mut compared_len = 0;
         // Each iteration opens the highest remaining level: page ids sort parents before their children.
         while let Some(level) = old.open.keys().chain(new.open.keys()).min().map(|id| id.level()) {
@@ -94,14 +141,9 @@ impl BundleComparer {
                 return Err(miss(before, after, missing));
             }
         }
-        let old_entries = old.entries(&is_wanted);
-        let new_entries = new.entries(&is_wanted);
-        let mut changed =
-            Log::differences(old_log.as_ref(), new_log.as_ref(), |order| is_wanted(order..=order));
-        changed.extend(old_entries.symmetric_difference(&new_entries).map(|entry| key_of(entry)));
-        self.keep(&old.read, new.read);
-        self.log = new_log;
-        Ok(Some(changed))
+        self.keep(&old.read, new.read.clone());
+        self.log.clone_from(&new.log);
+        Ok(Some([old, new]))
     }
 
     fn keep(&mut self, replaced: &[Page], added: Vec<Page>) {
@@ -122,9 +164,19 @@ impl BundleComparer {
 }
 
 impl Side {
-    fn new(directory: Option<Child>) -> Self {
+    fn new(root: Option<Child>, log: Option<Log>) -> Self {
+        let directory = log.as_ref().map_or(root, Log::directory);
         let open = directory.map(|root| (root.id, 0..=u64::MAX));
-        Self { open: open.into_iter().collect(), read: Vec::new() }
+        Self { log, open: open.into_iter().collect(), read: Vec::new() }
+    }
+
+    /// The revision of a key, if it is pending or among those of the directory that are `stored`.
+    fn revision(&self, name: &[u8], stored: &BTreeMap<&[u8], u64>) -> u64 {
+        let revision = match self.log.as_ref().and_then(|log| log.find(name)) {
+            Some(pending) => pending.record.map(|record| record.revision),
+            None => stored.get(name).copied(),
+        };
+        revision.unwrap_or(ABSENT_REVISION)
     }
 
     fn take_level(&mut self, level: u8) -> impl Iterator<Item = (PageId, RangeInclusive<u64>)> + use<> {
@@ -146,6 +198,13 @@ impl Side {
         let leaves = self.read.iter().filter(|page| page.id().level() == DIRECTORY_LEVEL);
         leaves.flat_map(Page::entries).filter(|entry| is_wanted(key_of(entry)..=key_of(entry))).collect()
     }
+}
+
+fn revisions_in<'a>(entries: impl Iterator<Item = &'a &'a [u8]>) -> BTreeMap<&'a [u8], u64> {
+    entries
+        .filter_map(|entry| KeyRecord::split(entry))
+        .map(|(name, record, _)| (name, record.revision))
+        .collect()
 }
 
 /// The request for missing pages. If the new root is among them, it asks the owner for the other new pages too.

@@ -339,6 +339,9 @@ impl Spec {
         if self.name == "sort" {
             return Some(sort_destination(arguments.get(2..)?));
         }
+        if self.name.starts_with("georadius") {
+            return Some(radius_destination(arguments.get(5..).unwrap_or_default()));
+        }
         let keys = if self.reads_streams {
             // A group or a consumer may be called `streams` too.
             let options = arguments.get(if self.name == "xreadgroup" { 4 } else { 1 }..)?;
@@ -377,6 +380,18 @@ fn sort_destination(mut options: &[Bytes]) -> &[Bytes] {
             destination = values;
         }
         options = after;
+    }
+    destination
+}
+
+/// The key after the last `STORE` or `STOREDIST` among the options of `GEORADIUS`, if there is one.
+fn radius_destination(mut options: &[Bytes]) -> &[Bytes] {
+    let mut destination: &[Bytes] = &[];
+    while let [option, rest @ ..] = options {
+        options = rest;
+        if (is(option, "STORE") || is(option, "STOREDIST")) && !rest.is_empty() {
+            (destination, options) = rest.split_at(1);
+        }
     }
     destination
 }

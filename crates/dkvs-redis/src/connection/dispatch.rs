@@ -64,6 +64,12 @@ impl Connection {
             return self.reject(Some(spec), failure).await;
         }
         self.session.client.about().command = spec.name;
+        self.session.front_end().monitors.show(
+            &self.session.client,
+            self.session.caller.db,
+            spec,
+            &arguments,
+        );
         self.count_keys(spec, &arguments);
         // No reply can reach the client, so a read is skipped. Its writes still run.
         if self.presence.is_unreachable() && self.queue.is_none() && spec.is_read() {
@@ -227,7 +233,11 @@ impl Connection {
             Execution::Session(run) => {
                 self.flush_pipeline().await?;
                 let begun = Instant::now();
-                let answer = run(&mut self.session, &arguments);
+                let answer = if spec.name == "client|tracking" {
+                    Box::pin(self.switch_tracking(|session| run(session, &arguments))).await
+                } else {
+                    run(&mut self.session, &arguments)
+                };
                 if spec.name == "select" && answer.is_ok() {
                     self.begin_use(self.session.caller.db);
                 }

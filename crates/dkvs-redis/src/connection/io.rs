@@ -93,7 +93,7 @@ impl Connection {
             () = stop.cancelled() => return Err(End::Stopped),
             read = read => read? > 0,
             () = has_message => true,
-            () = session.client.invalidations.until_any(), if session.takes_pushes() => true,
+            () = session.client.invalidations.until_any(), if session.takes_pushes() || session.has_monitored => true,
         };
         self.session.client.enter(Activity::Busy);
         if is_open { Ok(()) } else { Err(End::Closed) }

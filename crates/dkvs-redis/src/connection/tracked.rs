@@ -11,8 +11,8 @@ use dkvs_transaction::failure::Failure;
 
 use super::Connection;
 use super::io::WRITE_LEN;
-use crate::commands::spec::{Execution, Spec};
-use crate::session::TrackingMode;
+use crate::commands::spec::{Answer, Execution, Spec};
+use crate::session::{Session, TrackingMode};
 use crate::tracking::TrackedCommand;
 
 /// A command number that sorts after all real ones.
@@ -37,18 +37,34 @@ impl Connection {
         let is_in_multi = goes_on || matches!(spec.run, Execution::Multi);
         tracker.has_exception &= is_in_multi || spec.name.starts_with("client|");
 
+        let has_broadcasts = tracker.mode == TrackingMode::Broadcast;
+        if has_broadcasts && (spec.is_read() || matches!(spec.run, Execution::Exec | Execution::Script)) {
+            tracker.reader.note_read(tracker.command);
+        }
+
         let is_redirected =
             tracked.as_ref().is_some_and(|tracked| tracked.is_cached && tracked.reader.redirect().is_some());
         self.session.caller.tracked = tracked;
         let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
-        if is_redirected && spec.is_read() && !self.is_followed(db) {
+        if (is_redirected || has_broadcasts) && spec.is_read() && !self.is_followed(db) {
             // Clients with a redirect treat each invalidation as a change. But unfollowed keys are also invalidated by
             // a timer, which would report changes that never happened.
             return Err(Failure::unsupported(format_args!(
-                "with REDIRECT, only the keys of a bundle are tracked: {USE_BUNDLE}"
+                "with REDIRECT or BCAST, only the keys of a bundle are tracked: {USE_BUNDLE}"
             )));
         }
         Ok(())
+    }
+
+    /// Runs `CLIENT TRACKING`. Broadcasts need the numbering before it, and their first states before its reply.
+    pub(super) async fn switch_tracking(&mut self, run: impl FnOnce(&mut Session) -> Answer) -> Answer {
+        let front_end = self.session.caller.front_end.clone();
+        drop(front_end.databases.await_keyspace(self.session.caller.db).await);
+        let answer = run(&mut self.session);
+        if let Some(tracker) = &self.session.tracker {
+            front_end.tracking.broadcasts.confirm(&tracker.reader).await;
+        }
+        answer
     }
 
     /// The number of the present command, for [`deliver_invalidations`](Self::deliver_invalidations).

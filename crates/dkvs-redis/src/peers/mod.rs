@@ -343,6 +343,11 @@ impl Peers {
         self.follow_ring().iter().map(|outbox| outbox.peer()).collect()
     }
 
+    /// Where clients reach the front end of another server.
+    pub(crate) fn address_of(&self, server: &ServerName) -> Option<Address> {
+        lock(&self.outboxes).by_name.get(server)?.0.peer().address
+    }
+
     /// The first of these servers whose front end takes clients, unless this front end comes before it. In doubt it
     /// does, so several front ends may think so for a moment.
     pub(crate) fn first_among<'a>(

@@ -32,6 +32,8 @@ pub(crate) struct Session {
     pub(crate) replies: Replies,
     /// Whether the connection ends after the present reply.
     pub(crate) is_ending: bool,
+    /// Whether the client has ever sent `MONITOR`, so that lines may wait for it.
+    pub(crate) has_monitored: bool,
 }
 
 /// What the next `EXEC` depends on.
@@ -67,6 +69,7 @@ impl Session {
             tracker: None,
             replies: Replies::On,
             is_ending: false,
+            has_monitored: false,
         }
     }
 

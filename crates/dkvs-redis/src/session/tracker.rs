@@ -26,6 +26,8 @@ pub(crate) enum TrackingMode {
     OptIn,
     /// All reads are tracked except those after `CLIENT CACHING NO`.
     OptOut,
+    /// No read is tracked, because the client hears of all writes.
+    Broadcast,
 }
 
 impl Tracker {
@@ -41,6 +43,7 @@ impl Tracker {
             TrackingMode::Always => true,
             TrackingMode::OptIn => self.has_exception,
             TrackingMode::OptOut => !self.has_exception,
+            TrackingMode::Broadcast => false,
         };
         (is_cached || self.has_no_loop).then(|| TrackedCommand {
             reader: self.reader.clone(),

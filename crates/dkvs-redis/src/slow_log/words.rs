@@ -11,7 +11,7 @@ const WORD_LEN_MAX: usize = 128;
 /// The number of bytes at the start of a script that are searched for its title.
 const TITLE_SEARCH_LEN: usize = 1_024;
 
-const REDACTED: Bytes = Bytes::from_static(b"(redacted)");
+const REDACTED: &[u8] = b"(redacted)";
 
 /// The parameters of Redis whose values are secret. They are refused here, but tools send them.
 const SECRET_PARAMETERS: [&str; 5] =
@@ -20,14 +20,19 @@ const SECRET_PARAMETERS: [&str; 5] =
 /// The words to show for a command. `command` is its name in the command table.
 pub(crate) fn shown(command: &str, words: &[Bytes]) -> Vec<Bytes> {
     let kept = if words.len() > WORDS_MAX { WORDS_MAX - 1 } else { words.len() };
-    let show = |at: usize| {
-        if is_secret(command, &words[..at], &words[at]) { REDACTED } else { shortened(&words[at]) }
-    };
-    let mut shown: Vec<Bytes> = (0..kept).map(show).collect();
+    let mut shown: Vec<Bytes> = redacted(command, words).take(kept).map(shortened).collect();
     if kept < words.len() {
         shown.push(format!("... ({} more arguments)", words.len() - kept).into());
     }
     shown
+}
+
+/// The words of a command, without its secrets.
+pub(crate) fn redacted<'a>(command: &'a str, words: &'a [Bytes]) -> impl Iterator<Item = &'a [u8]> {
+    words
+        .iter()
+        .enumerate()
+        .map(move |(at, word)| if is_secret(command, &words[..at], word) { REDACTED } else { word })
 }
 
 pub(crate) fn shortened(word: &[u8]) -> Bytes {

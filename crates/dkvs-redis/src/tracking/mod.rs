@@ -10,13 +10,15 @@
 //! | any other database | with the reply | invalidates it before the write's reply | goes unnoticed, so the key is invalidated after [`UNFOLLOWED_FOR`] in any case |
 //!
 //! A key is also invalidated when it expires, and when the table is full and it is the oldest. With
-//! [`NOLOOP`](no_loop), a client's own write does not invalidate it.
+//! [`NOLOOP`](no_loop), a client's own write does not invalidate it. Clients with [broadcasts] need no table.
 
 mod reader;
 
 mod table;
 
 mod no_loop;
+
+mod broadcasts;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -33,6 +35,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::broadcasts::{Broadcasts, Written};
 pub(crate) use self::reader::{Reader, TrackedCommand};
 pub(crate) use self::table::Serial;
 use self::table::{Entry, Scope, Table};
@@ -47,6 +50,7 @@ const CHUNK_COUNT: usize = 512;
 
 pub(crate) struct Tracking {
     table: Mutex<Table>,
+    pub(crate) broadcasts: Broadcasts,
     /// The memory of the invalidations that wait for their connections.
     undelivered: Budget,
     /// Whether the table has keys outside bundles. While it has none, writes skip the lock.
@@ -64,9 +68,11 @@ pub(crate) struct Tracking {
 impl Tracking {
     pub(crate) fn new() -> Arc<Self> {
         let half = memory::share(Share::Tracking) / 2;
+        let undelivered = Budget::new(half);
         Arc::new(Self {
             table: Mutex::new(Table::new(half)),
-            undelivered: Budget::new(half),
+            broadcasts: Broadcasts::new(undelivered.clone()),
+            undelivered,
             has_unfollowed: AtomicBool::new(false),
             gone: Mutex::default(),
             has_chores: Notify::new(),
@@ -85,6 +91,7 @@ impl Tracking {
     /// Ends the tracking of a connection. It gets no further invalidations.
     pub(crate) fn forget(&self, reader: &Reader) {
         reader.turn_off();
+        self.broadcasts.remove(reader);
         self.readers.fetch_sub(1, Ordering::Relaxed);
         lock(&self.gone).push(reader.id);
         self.has_chores.notify_one();
@@ -118,6 +125,7 @@ impl Tracking {
 
     /// Invalidates all keys, for a front end that can no longer learn of changes.
     pub(crate) async fn invalidate_all(&self) {
+        self.broadcasts.tell_all_stale(None);
         self.invalidate_each(Table::oldest).await;
     }
 
@@ -173,7 +181,7 @@ impl Tracking {
 
     fn invalidate(&self, table: &mut Table, serial: Serial) {
         if let Some((key, entry)) = table.remove(serial) {
-            entry.tracked.invalidate(key, &self.undelivered);
+            entry.tracked.reader.invalidate(Some(vec![key]), entry.tracked.number, &self.undelivered);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A connection with tracking on, and the routing of its invalidations.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
@@ -18,6 +18,8 @@ pub(crate) struct Reader {
     client: Arc<Client>,
     redirect: Mutex<Option<Redirect>>,
     is_off: AtomicBool,
+    /// The number of the last command that may have read a key. Only broadcasts need it.
+    pub(super) last_read: AtomicU64,
 }
 
 /// A command that tracking must know of.
@@ -41,7 +43,13 @@ struct Redirect {
 
 impl Reader {
     pub(super) fn new(id: u64, client: Arc<Client>) -> Arc<Self> {
-        Arc::new(Self { id, client, redirect: Mutex::default(), is_off: AtomicBool::new(false) })
+        Arc::new(Self {
+            id,
+            client,
+            redirect: Mutex::default(),
+            is_off: AtomicBool::new(false),
+            last_read: AtomicU64::new(0),
+        })
     }
 
     pub(crate) fn redirect_to(&self, target: Option<&Arc<Client>>) {
@@ -56,6 +64,25 @@ impl Reader {
 
     pub(crate) fn is_redirect_broken(&self) -> bool {
         lock(&self.redirect).as_ref().is_some_and(|redirect| redirect.client.strong_count() == 0)
+    }
+
+    /// Keeps later broadcasts behind the reply to the command with this number, which they may make stale.
+    pub(crate) fn note_read(&self, number: u64) {
+        self.last_read.store(number, Ordering::SeqCst);
+    }
+
+    /// Tells the client that these keys, or else all, are stale in the replies up to that of the command `after`.
+    pub(super) fn invalidate(&self, keys: Option<Vec<Bytes>>, after: u64, budget: &Budget) {
+        if self.is_off() {
+            return;
+        }
+        let redirect = lock(&self.redirect).clone();
+        match redirect.map(|redirect| redirect.client.upgrade().ok_or(redirect.id)) {
+            None => tell(&self.client, Notice::Stale(keys), after, budget),
+            // The reply goes to another connection, so this notice has none to wait for.
+            Some(Ok(target)) => tell(&target, Notice::Stale(keys), 0, budget),
+            Some(Err(id)) => tell(&self.client, Notice::RedirectBroken(id), 0, budget),
+        }
     }
 
     pub(super) fn turn_off(&self) {
@@ -81,21 +108,6 @@ impl TrackedCommand {
     /// The form in which a transaction carries the command.
     pub(crate) fn boxed(self) -> Box<dyn Tracked> {
         Box::new(self)
-    }
-
-    /// Tells the client that its reply is stale for this key.
-    pub(super) fn invalidate(&self, key: Bytes, budget: &Budget) {
-        let Self { reader, number, .. } = self;
-        if reader.is_off() {
-            return;
-        }
-        let redirect = lock(&reader.redirect).clone();
-        match redirect.map(|redirect| redirect.client.upgrade().ok_or(redirect.id)) {
-            None => tell(&reader.client, Notice::Stale(key), *number, budget),
-            // The reply goes to another connection, so this notice has none to wait for.
-            Some(Ok(target)) => tell(&target, Notice::Stale(key), 0, budget),
-            Some(Err(id)) => tell(&reader.client, Notice::RedirectBroken(id), 0, budget),
-        }
     }
 }
 

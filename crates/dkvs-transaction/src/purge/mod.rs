@@ -103,7 +103,8 @@ impl Transactions {
         }
     }
 
-    async fn purge_all(self: Arc<Self>, db: u8) {
+    /// Purges one bundle until nothing is due.
+    pub async fn purge_all(self: Arc<Self>, db: u8) {
         loop {
             let began = Instant::now();
             match self.purge_behind(&RegisterName::of_bundle(db)).await {

@@ -10,7 +10,7 @@ use super::Step;
 use super::repeat::Ended;
 use super::undecided::{Sent, await_outcome};
 use crate::batch::{Batch, Ran};
-use crate::hooks::{CommitStatus, Notes};
+use crate::hooks::{CommitStatus, Notes, Roots};
 use crate::queue::Queue;
 use crate::{Transactions, lock};
 
@@ -21,7 +21,10 @@ impl Step<'_> {
         let mut outcomes = ran.outcomes;
         let cache = ran.slot.value.as_ref().filter(|_| batch.cache_len.is_some()).and_then(Descriptor::of);
         let db = queue.name.db;
-        let notes = Notes::new(&ran.notes, &batch.transactions);
+        let before = Descriptor::root_of(batch.snapshot.slot.value.as_ref());
+        let after = Descriptor::root_of(ran.slot.value.as_ref()).filter(|_| batch.has_tracked_keys);
+        let roots = after.map(|after| Roots { before, after });
+        let notes = Notes { all: &ran.notes, roots, transactions: &batch.transactions };
         self.transactions.hooks.before_commit(db, notes);
         let sent = self.transaction.end(ran.slot, ran.changes).await;
         if !matches!(sent, Ok(Some(_))) {

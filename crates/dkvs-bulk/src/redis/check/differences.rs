@@ -2,7 +2,6 @@
 
 use crate::error::Error;
 use crate::redis::source::Source;
-use crate::redis::sources::Sources;
 use crate::terminal::{grouped, one_line};
 
 /// The caveats about eviction, users and the role of one server.
@@ -36,12 +35,4 @@ pub(super) async fn of_server(source: &Source) -> Result<Vec<String>, Error> {
         caveats.push("this is a replica, so check its master for the commands of applications".into());
     }
     Ok(caveats)
-}
-
-/// The obstacle if a client has a cache with broadcasts, which the statistics of commands do not show.
-pub(super) fn broadcasts(sources: &Sources) -> Option<String> {
-    (sources.sum(|info| info.number("tracking_total_prefixes").unwrap_or(0)) > 0).then(|| {
-        "a client uses CLIENT TRACKING with BCAST, which DKVS refuses. An import with --follow is one too"
-            .into()
-    })
 }

@@ -94,7 +94,6 @@ impl Survey {
         }
         sources.refresh().await?;
         survey.obstacles = caveats::losses(&sources, numbers.into_iter());
-        survey.obstacles.extend(differences::broadcasts(&sources));
         Ok(survey)
     }
 

@@ -59,6 +59,7 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     about.queued = None;
     about.credential = None;
     about.has_no_evict = false;
+    about.is_monitor = false;
     Ok(Reply::Status("RESET".into()))
 }
 
@@ -161,7 +162,7 @@ pub(crate) fn hello(session: &mut Session, arguments: &[Bytes]) -> Answer {
         ("version", Reply::text(REDIS_VERSION)),
         ("proto", Reply::Integer(number.into())),
         ("id", Reply::Integer(i64::try_from(session.client.id).unwrap_or(i64::MAX))),
-        ("mode", Reply::text("standalone")),
+        ("mode", Reply::text(session.front_end().config.mode())),
         ("role", Reply::text("master")),
         ("modules", Reply::Array(Vec::new())),
     ];

@@ -98,12 +98,13 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
     let KeyLookups { hits, misses } = front_end.command_stats.lookups();
     let port = front_end.clients.find(caller.client_id).map_or(0, |client| client.local.port());
     let clients = front_end.clients.len();
+    let mode = front_end.config.mode();
     let clients_max = front_end.config.connections_max;
     [
         (
             "Server",
             format!(
-                "redis_version:{REDIS_VERSION} dkvs_version:{} dkvs_commit:{} redis_mode:standalone os:{} \
+                "redis_version:{REDIS_VERSION} dkvs_version:{} dkvs_commit:{} redis_mode:{mode} os:{} \
                  arch_bits:{} process_id:{} tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{}",
                 env!("CARGO_PKG_VERSION"),
                 dkvs_metrics::build_info::commit().unwrap_or_default(),
@@ -146,7 +147,7 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
         ),
         ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),
         ("CPU", cpu_times()),
-        ("Cluster", "cluster_enabled:0".into()),
+        ("Cluster", format!("cluster_enabled:{}", u8::from(front_end.config.is_cluster))),
         ("Modules", String::new()),
     ]
 }

@@ -1,12 +1,14 @@
 //! The handlers that the table names, by topic.
 
 pub(crate) mod bundled;
+pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(super) mod copy;
 pub(crate) mod counts;
 pub(crate) mod extensions;
 pub(crate) mod flush;
+pub(crate) mod geo;
 pub(crate) mod hyperloglogs;
 pub(crate) mod info;
 pub(crate) mod introspection;

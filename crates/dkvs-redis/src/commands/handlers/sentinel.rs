@@ -8,7 +8,6 @@
 use bytes::Bytes;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use sha1::{Digest, Sha1};
 
 use crate::address::Address;
 use crate::commands::spec::Answer;
@@ -41,7 +40,7 @@ pub(crate) fn sentinels(session: &mut Session, arguments: &[Bytes]) -> Answer {
     peers.sort_by_key(|peer| peer.is_far);
     let described = peers.into_iter().filter_map(|peer| {
         let flags = if peer.takes_clients() { "sentinel" } else { "s_down,sentinel,disconnected" };
-        peer.address.map(|address| describe(&id(&address), &address, flags, &[]))
+        peer.address.map(|address| describe(&address.id(), &address, flags, &[]))
     });
     Ok(Reply::Array(described.collect()))
 }
@@ -53,7 +52,7 @@ pub(crate) fn replicas(session: &mut Session, arguments: &[Bytes]) -> Answer {
 
 /// `SENTINEL MYID`
 pub(crate) fn myid(session: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::text(id(&session.client.announced)))
+    Ok(Reply::text(session.client.announced.id()))
 }
 
 fn check_name(session: &Session, arguments: &[Bytes]) -> Result<(), Failure> {
@@ -76,14 +75,9 @@ fn describe_master(session: &Session) -> Reply {
 
 fn describe(name: &str, address: &Address, flags: &str, more: &[(&str, &str)]) -> Reply {
     let port = address.port.to_string();
-    let id = id(address);
+    let id = address.id();
     let fields = [("name", name), ("ip", &address.host), ("port", &port), ("runid", &id), ("flags", flags)];
     Reply::Map(
         fields.iter().chain(more).map(|(name, value)| (Reply::text(*name), Reply::text(*value))).collect(),
     )
-}
-
-/// Forty hex digits, as clients expect of an id.
-fn id(Address { host, port }: &Address) -> String {
-    Sha1::digest(format!("{host}:{port}")).iter().map(|byte| format!("{byte:02x}")).collect()
 }

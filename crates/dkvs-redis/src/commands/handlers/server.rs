@@ -82,7 +82,12 @@ pub(crate) fn latency_reset(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Integer(0))
 }
 
-/// `CLUSTER …`
-pub(crate) fn cluster(_: &mut Session, _: &[Bytes]) -> Answer {
-    Err(Failure::fixed("ERR This instance has cluster support disabled"))
+/// `MONITOR`
+pub(crate) fn monitor(session: &mut Session, _: &[Bytes]) -> Answer {
+    if session.caller.is_in_exec {
+        return Err(Failure::fixed("ERR MONITOR isn't allowed for DENY BLOCKING client"));
+    }
+    session.has_monitored = true;
+    session.front_end().monitors.add(&session.client);
+    Ok(Reply::OK)
 }

@@ -4,13 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::{integer, is};
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::limits::KEY_LEN_MAX;
+use dkvs_core::numbering::Numbering;
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 
 use super::connection::visible_clients;
 use crate::clients::Client;
 use crate::commands::spec::Answer;
+use crate::keyspace::databases::UNDECIDED;
 use crate::session::{Session, Tracker, TrackingMode};
+
+/// The most prefixes of one connection.
+const PREFIXES_MAX: usize = 1_024;
 
 /// The options of `CLIENT TRACKING`.
 #[derive(Default)]
@@ -19,7 +27,7 @@ struct Options {
     /// The modes that were named.
     modes: Vec<TrackingMode>,
     broadcasts: bool,
-    has_prefix: bool,
+    prefixes: Vec<Bytes>,
     has_no_loop: bool,
 }
 
@@ -36,8 +44,8 @@ impl Options {
                     options.redirect = Some(find_client(session, id)?);
                     words = rest;
                 }
-                [_, rest @ ..] if is(word, "PREFIX") => {
-                    options.has_prefix = true;
+                [prefix, rest @ ..] if is(word, "PREFIX") => {
+                    options.prefixes.push(prefix.clone());
                     words = rest;
                 }
                 _ if is(word, "BCAST") => options.broadcasts = true,
@@ -51,11 +59,11 @@ impl Options {
     }
 
     fn mode(&self) -> Result<TrackingMode, Failure> {
-        if self.broadcasts {
-            return Err(Failure::unsupported(
-                "DKVS tracks only the keys that a client reads: leave out BCAST",
-            ));
-        } else if self.has_prefix {
+        if self.broadcasts && !self.modes.is_empty() {
+            return Err(Failure::other("OPTIN and OPTOUT are not compatible with BCAST"));
+        } else if self.broadcasts {
+            return Ok(TrackingMode::Broadcast);
+        } else if !self.prefixes.is_empty() {
             return Err(Failure::other("PREFIX option requires BCAST mode to be enabled"));
         }
         let mode = self.modes.first().copied().unwrap_or(TrackingMode::Always);
@@ -66,7 +74,7 @@ impl Options {
     }
 }
 
-/// `CLIENT TRACKING (ON | OFF) [REDIRECT id] [OPTIN] [OPTOUT] [NOLOOP]`
+/// `CLIENT TRACKING (ON | OFF) [REDIRECT id] [BCAST] [PREFIX prefix ...] [OPTIN] [OPTOUT] [NOLOOP]`
 pub(crate) fn tracking(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let options = Options::parse(session, &arguments[3..])?;
     match &arguments[2] {
@@ -108,7 +116,7 @@ pub(crate) fn trackinginfo(session: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Map(vec![
         (Reply::text("flags"), Reply::Set(flags.into_iter().map(Reply::text).collect())),
         (Reply::text("redirect"), Reply::Integer(session.client.about().redirect_number())),
-        (Reply::text("prefixes"), Reply::Array(Vec::new())),
+        (Reply::text("prefixes"), Reply::Array(prefixes_of(session).into_iter().map(Reply::Bulk).collect())),
     ]))
 }
 
@@ -119,6 +127,22 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
             "the reads of this transaction were not tracked: send CLIENT TRACKING before MULTI",
         ));
     }
+    let has_broadcasts = mode == TrackingMode::Broadcast;
+    if session
+        .tracker
+        .as_ref()
+        .is_some_and(|tracker| (tracker.mode == TrackingMode::Broadcast) != has_broadcasts)
+    {
+        return Err(Failure::other(
+            "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a \
+             different mode.",
+        ));
+    }
+    let wishes = if has_broadcasts {
+        Some((audible_bundles(session)?, new_prefixes(session, options)?))
+    } else {
+        None
+    };
     let tracker = session.tracker.get_or_insert_with(|| {
         Box::new(Tracker::new(session.caller.front_end.tracking.clone(), session.client.clone(), mode))
     });
@@ -132,7 +156,55 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
     tracker.has_no_loop = options.has_no_loop;
     tracker.reader.redirect_to(options.redirect.as_ref());
     session.client.about().redirect = Some(tracker.reader.redirect().unwrap_or(0));
+    if let Some((bundles, prefixes)) = wishes {
+        session.caller.front_end.tracking.broadcasts.add(&tracker.reader, bundles, prefixes);
+    }
     Ok(())
+}
+
+/// The bundles whose changes the client may hear of.
+fn audible_bundles(session: &Session) -> Result<Vec<u8>, Failure> {
+    let databases = &session.front_end().databases;
+    let numbering = databases.numbering();
+    if numbering == Numbering::Undecided {
+        return Err(UNDECIDED);
+    } else if !databases.keyspace(session.caller.db).is_some_and(Keyspace::is_followed) {
+        return Err(Failure::unsupported(format_args!("only a bundle has broadcasts: {USE_BUNDLE}")));
+    }
+    Ok(numbering.stored_bundles().filter(|db| session.caller.may_see(Keyspace::Bundle(*db))).collect())
+}
+
+/// The prefixes that the command adds. Without any, the client hears of all keys.
+fn new_prefixes(session: &Session, options: &Options) -> Result<Vec<Bytes>, Failure> {
+    let known = prefixes_of(session);
+    let wanted = &options.prefixes;
+    if known.len() + wanted.len() > PREFIXES_MAX || wanted.iter().any(|prefix| prefix.len() > KEY_LEN_MAX) {
+        return Err(Failure::other(format_args!(
+            "a connection may have {PREFIXES_MAX} prefixes of {KEY_LEN_MAX} bytes: use fewer and shorter ones"
+        )));
+    }
+    for (index, prefix) in wanted.iter().enumerate() {
+        let overlaps = |other: &&Bytes| other.starts_with(prefix) || prefix.starts_with(other);
+        for (kind, others) in [("an existing", &known[..]), ("another provided", &wanted[index + 1..])] {
+            if let Some(other) = others.iter().find(overlaps) {
+                return Err(Failure::other(format_args!(
+                    "Prefix '{}' overlaps with {kind} prefix '{}'. Prefixes for a single client must not overlap.",
+                    prefix.escape_ascii(),
+                    other.escape_ascii()
+                )));
+            }
+        }
+    }
+    if wanted.is_empty() && !known.contains(&Bytes::new()) {
+        return Ok(vec![Bytes::new()]);
+    }
+    // A slice would pin the whole request.
+    Ok(wanted.iter().map(|prefix| Bytes::copy_from_slice(prefix)).collect())
+}
+
+fn prefixes_of(session: &Session) -> Vec<Bytes> {
+    let broadcasts = &session.front_end().tracking.broadcasts;
+    session.tracker.as_ref().map(|tracker| broadcasts.prefixes_of(&tracker.reader)).unwrap_or_default()
 }
 
 /// Finds the target of `REDIRECT`. Each front end counts its ids from a random number, so an id from another server
@@ -148,7 +220,7 @@ fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
 fn flags_of(tracker: &Tracker) -> Vec<&'static str> {
     let mut flags = vec!["on"];
     let names = match tracker.mode {
-        TrackingMode::Always => None,
+        TrackingMode::Always | TrackingMode::Broadcast => None,
         TrackingMode::OptIn => Some(("optin", "caching-yes")),
         TrackingMode::OptOut => Some(("optout", "caching-no")),
     };
@@ -156,6 +228,7 @@ fn flags_of(tracker: &Tracker) -> Vec<&'static str> {
         flags.push(mode);
         flags.extend(tracker.has_exception.then_some(exception));
     }
+    flags.extend((tracker.mode == TrackingMode::Broadcast).then_some("bcast"));
     flags.extend(tracker.has_no_loop.then_some("noloop"));
     flags.extend(tracker.reader.is_redirect_broken().then_some("broken_redirect"));
     flags

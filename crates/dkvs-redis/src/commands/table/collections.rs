@@ -1,8 +1,8 @@
-//! The rows for hashes, lists, sets and sorted sets.
+//! The rows for hashes, lists, sets, sorted sets and the places in them.
 
 use super::columns::*;
 use crate::commands::handlers::bundled::{across, pop_at_once};
-use crate::commands::handlers::values;
+use crate::commands::handlers::{geo, values};
 use crate::commands::spec::KeyPositions;
 
 #[rustfmt::skip]
@@ -148,6 +148,40 @@ pub(super) const SORTED_SET: &[Spec] = &[
     row("zunionstore", "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]", STORE_COUNTED,
         FIRST, CHANGES_SEVERAL, "Stores the result of ZUNION. Several keys need a bundle").one_key().in_bundle(across),
 ];
+
+#[rustfmt::skip]
+pub(super) const GEO: &[Spec] = &[
+    row("geoadd", "key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]", WRITE_NEW, FIRST,
+        Keys(Change, Atomic(geo::add)), "Sets the places of members of a sorted set, and counts the new ones"),
+    row("geodist", "key member1 member2 [M|KM|FT|MI]", READ_ALL, FIRST, Keys(Read, Atomic(geo::distance)),
+        "Tells the distance between two members"),
+    row("geohash", "key [member ...]", READ_ALL, FIRST, Keys(Read, Atomic(geo::hash)), "Tells the geohashes of members"),
+    row("geopos", "key [member ...]", READ_ALL, FIRST, Keys(Read, Atomic(geo::position)), "Tells the places of members"),
+    search("georadius", "key longitude latitude radius M|KM|FT|MI [option ...]", STORE_COUNTED, FIRST,
+        "Is GEOSEARCH in a circle around a place, or with STORE also GEOSEARCHSTORE"),
+    search("georadius_ro", "key longitude latitude radius M|KM|FT|MI [option ...]", READ_ALL, FIRST,
+        "Is GEORADIUS without STORE"),
+    search("georadiusbymember", "key member radius M|KM|FT|MI [option ...]", STORE_COUNTED, FIRST,
+        "Is GEORADIUS around a member"),
+    search("georadiusbymember_ro", "key member radius M|KM|FT|MI [option ...]", READ_ALL, FIRST,
+        "Is GEORADIUSBYMEMBER without STORE"),
+    search("geosearch", "key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit \
+        [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]", READ_ALL, FIRST,
+        "Finds the members in a circle or a box. Needs a bundle").arity(-7),
+    search("geosearchstore", "destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius \
+        unit|BYBOX width height unit [ASC|DESC] [COUNT count [ANY]] [STOREDIST]", WRITE_NEW, TWO,
+        "Stores the result of GEOSEARCH. Needs a bundle").arity(-8),
+];
+
+const fn search(
+    name: &'static str,
+    usage: &'static str,
+    flags: Flags,
+    keys: KeyPositions,
+    help: &'static str,
+) -> Spec {
+    row(name, usage, flags, keys, NEEDS_BUNDLE, help).one_key().in_bundle(geo::search)
+}
 
 const fn pop(
     name: &'static str,

@@ -33,11 +33,13 @@ const GROUPS: &[(&str, &[Spec])] = &[
     ("list", collections::LIST),
     ("set", collections::SET),
     ("sorted-set", collections::SORTED_SET),
+    ("geo", collections::GEO),
     ("stream", streams::STREAM),
     ("transactions", server::TRANSACTIONS),
     ("scripting", server::SCRIPTING),
     ("pubsub", server::PUBSUB),
     ("sentinel", server::SENTINEL),
+    ("cluster", server::CLUSTER),
     ("connection", server::CONNECTION),
     ("server", server::SERVER),
 ];

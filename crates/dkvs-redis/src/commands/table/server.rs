@@ -2,7 +2,7 @@
 
 use super::columns::*;
 use crate::commands::handlers::{
-    bundled, config, connection, counts, flush, info, introspection, pubsub, script_kill, scripting,
+    bundled, cluster, config, connection, counts, flush, info, introspection, pubsub, script_kill, scripting,
     sentinel, server, slow_log, tracking, values,
 };
 
@@ -98,6 +98,23 @@ const SENTINEL_SUBCOMMANDS: &[Spec] = &[
 ];
 
 #[rustfmt::skip]
+pub(super) const CLUSTER: &[Spec] = &[
+    family("cluster", CLUSTER_SUBCOMMANDS, Subcommand, "Commands for cluster clients, which need the setting redis_cluster"),
+    row("readonly", "", TALK, NONE, Session(cluster::read_only), "Does nothing, because every server runs every command"),
+];
+
+#[rustfmt::skip]
+const CLUSTER_SUBCOMMANDS: &[Spec] = &[
+    row("cluster|help", "", TALK, NONE, Commands(introspection::help), "Lists the subcommands"),
+    row("cluster|info", "", TALK, NONE, Session(cluster::info), "Describes the cluster").draining(Closes),
+    row("cluster|keyslot", "key", TALK, NONE, Session(cluster::keyslot), "Tells the slot of a key"),
+    row("cluster|myid", "", TALK, NONE, Session(cluster::myid), "Tells an id of this server"),
+    row("cluster|nodes", "", TALK, NONE, Session(cluster::nodes), "Lists the servers that take clients").draining(Closes),
+    row("cluster|shards", "", TALK, NONE, Session(cluster::shards), "Describes the only shard").draining(Closes),
+    row("cluster|slots", "", TALK, NONE, Session(cluster::slots), "Tells which servers have the slots").draining(Closes),
+];
+
+#[rustfmt::skip]
 pub(super) const CONNECTION: &[Spec] = &[
     row("auth", "[user] credential", TALK, NONE, Session(connection::auth),
         "Shows a credential, for a cluster with a key").before_auth(),
@@ -136,16 +153,14 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     row("client|setinfo", "LIB-NAME|LIB-VER value", TALK, NONE, Session(connection::setinfo),
         "Names the client library"),
     row("client|setname", "name", TALK, NONE, Session(connection::setname), "Names this connection"),
-    row("client|tracking", "ON|OFF [REDIRECT id] [OPTIN] [OPTOUT] [NOLOOP]", TALK, NONE, Session(tracking::tracking),
-        "Tells this connection when a key that it has read may have changed"),
+    row("client|tracking", "ON|OFF [REDIRECT id] [BCAST] [PREFIX prefix ...] [OPTIN] [OPTOUT] [NOLOOP]", TALK, NONE, Session(tracking::tracking),
+        "Tells this connection when a key that it may have cached changes"),
     row("client|trackinginfo", "", TALK, NONE, Session(tracking::trackinginfo), "Tells how this connection tracks"),
 ];
 
 #[rustfmt::skip]
 pub(super) const SERVER: &[Spec] = &[
     family("acl", ACL_SUBCOMMANDS, Subcommand, "Has commands about users"),
-    row("cluster", "command [argument ...]", TALK, NONE, Session(server::cluster),
-        "Tells that clients need no cluster mode"),
     family("command", COMMAND_SUBCOMMANDS, Commands(introspection::every),
         "Describes the commands for programs").arity(-1),
     family("config", CONFIG_SUBCOMMANDS, Subcommand, "Has commands about settings"),
@@ -163,6 +178,7 @@ pub(super) const SERVER: &[Spec] = &[
         "Has commands about delays. /metrics of the HTTP front end has them"),
     family("memory", MEMORY_SUBCOMMANDS, Subcommand, "Has commands about memory"),
     family("module", MODULE_SUBCOMMANDS, Subcommand, "Has commands about modules"),
+    row("monitor", "", ADMIN, NONE, Session(server::monitor), "Shows each command that this server gets"),
     row("role", "", TALK, NONE, Session(server::role),
         "Tells that this server takes writes, as all others do").draining(Closes),
     family("slowlog", SLOWLOG_SUBCOMMANDS, Subcommand, "Has commands about this server's log of slow commands"),

@@ -29,7 +29,7 @@ use super::Registers;
 use crate::peers::Peers;
 use crate::peers::inbox::Inbox;
 use crate::pubsub::Gap;
-use crate::tracking::{TrackedCommand, Tracking};
+use crate::tracking::{TrackedCommand, Tracking, Written};
 
 /// The recipients of notifications about changes in bundles: tracking clients, subscribers and counters.
 pub(crate) struct Audience {
@@ -63,7 +63,7 @@ impl Registers {
 
 impl Hooks for Audience {
     fn has_tracked_keys(&self, db: u8) -> bool {
-        self.tracking.has_keys_in(db)
+        self.tracking.has_keys_in(db) || self.tracking.broadcasts.has_listeners(db)
     }
 
     /// Keeps the bundle's follower from taking a client's own writes for changes by others, while they are committed.
@@ -71,17 +71,26 @@ impl Hooks for Audience {
         for (key, writer) in own_writes(notes) {
             self.tracking.shield(db, key, writer);
         }
+        if let Some(roots) = notes.roots {
+            self.tracking.broadcasts.add_own_commit(db, roots);
+        }
     }
 
     fn after_failed_commit(&self, db: u8, notes: Notes<'_>) {
         for (key, writer) in own_writes(notes) {
             self.tracking.unshield(db, key, writer);
         }
+        if let Some(roots) = notes.roots {
+            self.tracking.broadcasts.remove_own_commit(db, roots);
+        }
     }
 
     fn announce<'a>(&'a self, db: u8, notes: Notes<'a>, status: CommitStatus) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             self.update_tracking(db, notes, status).await;
+            if self.tracking.broadcasts.has_listeners(db) {
+                self.broadcast(db, notes);
+            }
             // Events may wait for other servers, so they follow all invalidations.
             if status == CommitStatus::Decided {
                 self.publish_events(db, notes.all).await;
@@ -126,6 +135,21 @@ impl Audience {
             }
             consume_budget().await;
         }
+    }
+
+    fn broadcast(&self, db: u8, notes: Notes<'_>) {
+        let mut written = Written::new();
+        for note in notes.all {
+            let (key, writer) = match note {
+                Note::Written(key) => (key, None),
+                Note::OwnWrite(index, key, _) => (key, no_loop(notes, *index).map(|it| it.reader.clone())),
+                Note::AllWritten => return self.tracking.broadcasts.tell_all_stale(Some(db)),
+                Note::Read(..) | Note::Event(..) | Note::EventsLost(..) => continue,
+            };
+            let sole_writer = written.entry(key.clone()).or_insert_with(|| writer.clone());
+            sole_writer.take_if(|first| !writer.is_some_and(|writer| Arc::ptr_eq(first, &writer)));
+        }
+        self.tracking.broadcasts.tell(db, &written);
     }
 
     async fn publish_events(&self, db: u8, notes: &[Note]) {

@@ -1,7 +1,8 @@
 //! A client that caches the keys of the [bank](crate::history::bank) with `CLIENT TRACKING`, and listens for expiries.
 //!
 //! It reads a key again only after an invalidation, and keeps its cache as long as its connection lasts. In the end it
-//! compares the cache with the bundle.
+//! compares the cache with the bundle. With broadcasts it caches only the accounts, since a list or set that exists for a
+//! moment may go untold.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_resp::Reply;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -31,6 +33,8 @@ struct CachingClient<'a> {
     connection: Connection,
     /// The reply for each key.
     cache: BTreeMap<String, String>,
+    /// It caches the keys that begin with this.
+    prefix: &'static str,
 }
 
 /// Runs until clients must finish.
@@ -46,7 +50,14 @@ pub(super) async fn cache_and_listen(shared: Arc<Shared>, db: u8) {
 
 async fn session(shared: &Shared, db: u8, random: &mut StdRng) -> io::Result<()> {
     let mut client = CachingClient::connect(shared, db, random).await?;
-    client.ask("CLIENT TRACKING ON").await?;
+    let mut tracking = "CLIENT TRACKING ON";
+    if random.random_bool(0.5) {
+        tracking = "CLIENT TRACKING ON BCAST PREFIX account";
+        client.prefix = "account";
+    }
+    if let Reply::Error(error) = client.ask(tracking).await? {
+        return Err(io::Error::other(format!("{error:?}")));
+    }
     client.ask("CONFIG SET notify-keyspace-events Ex").await?;
     client.connection.send(&[words(&format!("SUBSCRIBE __keyevent@{db}__:expired"))], |len| len).await?;
     while !shared.is_stopping() {
@@ -73,7 +84,7 @@ impl<'a> CachingClient<'a> {
     async fn connect(shared: &'a Shared, db: u8, random: &mut StdRng) -> io::Result<Self> {
         let ip = shared.ips[*pick(&shared.plan.redis.front_ends, random)];
         let connection = timeout(shared.plan.timeout * TIMEOUTS, Connection::open(ip)).await??;
-        let mut client = Self { shared, connection, cache: BTreeMap::new() };
+        let mut client = Self { shared, connection, cache: BTreeMap::new(), prefix: "" };
         client.ask("HELLO 3").await?;
         client.ask(&format!("SELECT {db}")).await?;
         Ok(client)
@@ -85,7 +96,7 @@ impl<'a> CachingClient<'a> {
                 [("GET", "account", ""), ("LRANGE", "list", " 0 -1"), ("SCARD", "set", "")]
             {
                 let key = format!("{prefix}:{number}");
-                if !self.cache.contains_key(&key) {
+                if key.starts_with(self.prefix) && !self.cache.contains_key(&key) {
                     let reply = self.ask(&format!("{command} {key}{rest}")).await?;
                     self.shared.trace.note(now(), format_args!("the caching client reads {key}: {reply:?}"));
                     if !matches!(reply, Reply::Error(_)) {
@@ -125,6 +136,7 @@ impl<'a> CachingClient<'a> {
             [_, Reply::Array(keys)] => {
                 keys.iter().filter_map(text).for_each(|key| drop(self.cache.remove(key)));
             }
+            [_, Reply::Null] => self.cache.clear(),
             [_, _, key] if let Some(key) = text(key) => {
                 self.shared.recorder.with(|history| history.registers.expiry_events.push(key.into()));
             }

@@ -181,6 +181,32 @@ impl Log {
         orders.into_iter().filter(|order| is_wanted(*order)).collect()
     }
 
+    /// Like [`differences`](Self::differences), by name. `true` is for a key that was surely written in between.
+    pub(crate) fn differing_names(before: Option<&Self>, after: Option<&Self>) -> Vec<(Bytes, bool)> {
+        let pending = |log: Option<&Self>, orders| {
+            log.map(|log| log.pending(orders, usize::MAX, |_| true).0).unwrap_or_default()
+        };
+        let mut names = Vec::new();
+        if let Some((before, after)) = before.zip(after).filter(|(before, after)| after.follows(before)) {
+            let [old, new] = [before, after].map(Self::header);
+            for passed in old.next_orders(old.way_to(new)) {
+                names.extend(pending(Some(before), passed).into_iter().map(|key| (key.name, false)));
+            }
+            let fold = lock(&after.fold);
+            for record in (old.number + 1..=new.number).filter_map(|number| fold.record(number)) {
+                let name = |change: Change<'_>| record.page.bytes().slice_ref(change.name);
+                names.extend(record.changes().map(|change| (name(change), true)));
+            }
+        } else {
+            names.extend(pending(before, 0..LAP).into_iter().map(|key| (key.name, false)));
+            for key in pending(after, 0..LAP) {
+                let old = before.and_then(|before| before.find(&key.name));
+                names.push((key.name, old.is_none_or(|old| old.record != key.record)));
+            }
+        }
+        names
+    }
+
     fn pending_orders(&self, orders: Range<u64>) -> Vec<u64> {
         let fold = lock(&self.fold);
         let newest = fold.histories(orders).filter_map(|(_, history)| self.pending_in(history).next());

@@ -18,6 +18,8 @@ mod states;
 
 mod tracked;
 
+mod broadcast;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::{pending, ready};

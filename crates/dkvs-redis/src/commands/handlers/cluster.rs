@@ -1,0 +1,118 @@
+//! `CLUSTER`: failover for clients that know only Redis Cluster.
+//!
+//! The cluster appears as one shard with all slots. Its master is the [writer](dkvs_transaction::Transactions::other_writer) of
+//! database 0, and the other front ends that take clients are replicas. Nothing is stored, and no server redirects: each runs
+//! every command. So front ends that disagree about the master for a moment cost only speed.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+use dkvs::register::BUNDLES;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_resp::{Reply, SLOTS, key_slot};
+use dkvs_transaction::failure::Failure;
+
+use crate::address::Address;
+use crate::commands::spec::Answer;
+use crate::peers::Peer;
+use crate::session::Session;
+
+const LAST_SLOT: u16 = SLOTS - 1;
+
+/// `CLUSTER SLOTS`
+pub(crate) fn slots(session: &mut Session, _: &[Bytes]) -> Answer {
+    let describe = |node: &Address| {
+        let port = Reply::Integer(node.port.into());
+        Reply::Array(vec![Reply::text(&node.host), port, Reply::text(node.id()), Reply::Map(Vec::new())])
+    };
+    let nodes = all_nodes(session)?;
+    let range = slot_range().into_iter().chain(nodes.iter().map(describe));
+    Ok(Reply::Array(vec![Reply::Array(range.collect())]))
+}
+
+/// `CLUSTER SHARDS`
+pub(crate) fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
+    let port_name = if session.front_end().config.tls.is_some() { "tls-port" } else { "port" };
+    let map = |fields: Vec<(&str, Reply)>| {
+        Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
+    };
+    let describe = |(index, node): (usize, &Address)| {
+        map(vec![
+            ("id", Reply::text(node.id())),
+            (port_name, Reply::Integer(node.port.into())),
+            ("ip", Reply::text(&node.host)),
+            ("endpoint", Reply::text(&node.host)),
+            ("role", Reply::text(if index == 0 { "master" } else { "replica" })),
+            ("replication-offset", Reply::Integer(0)),
+            ("health", Reply::text("online")),
+        ])
+    };
+    let nodes = Reply::Array(all_nodes(session)?.iter().enumerate().map(describe).collect());
+    Ok(Reply::Array(vec![map(vec![("slots", Reply::Array(slot_range().into())), ("nodes", nodes)])]))
+}
+
+/// `CLUSTER NODES`
+pub(crate) fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
+    let nodes = all_nodes(session)?;
+    let mut text = String::new();
+    for (index, node @ Address { host, port }) in nodes.iter().enumerate() {
+        let myself = if *node == session.client.announced { "myself," } else { "" };
+        let role = if index == 0 {
+            format!("master - 0 0 1 connected 0-{LAST_SLOT}")
+        } else {
+            format!("slave {} 0 0 1 connected", nodes[0].id())
+        };
+        writeln!(text, "{} {host}:{port}@0 {myself}{role}", node.id()).expect("a string takes any text");
+    }
+    Ok(Reply::Verbatim(text))
+}
+
+/// `CLUSTER INFO`
+pub(crate) fn info(session: &mut Session, _: &[Bytes]) -> Answer {
+    let text = format!(
+        "cluster_state:ok cluster_slots_assigned:{SLOTS} cluster_slots_ok:{SLOTS} cluster_slots_pfail:0 cluster_slots_fail:0 \
+         cluster_known_nodes:{} cluster_size:1 cluster_current_epoch:1 cluster_my_epoch:1 ",
+        all_nodes(session)?.len()
+    );
+    Ok(Reply::Verbatim(text.replace(' ', "\r\n")))
+}
+
+/// `CLUSTER KEYSLOT key`
+pub(crate) fn keyslot(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    check_enabled(session).map(|()| Reply::Integer(key_slot(&arguments[2]).into()))
+}
+
+/// `CLUSTER MYID`
+pub(crate) fn myid(session: &mut Session, _: &[Bytes]) -> Answer {
+    check_enabled(session).map(|()| Reply::text(session.client.announced.id()))
+}
+
+/// `READONLY`
+pub(crate) fn read_only(session: &mut Session, _: &[Bytes]) -> Answer {
+    check_enabled(session).map(|()| Reply::OK)
+}
+
+fn check_enabled(session: &Session) -> Result<(), Failure> {
+    let disabled = Failure::fixed("ERR This instance has cluster support disabled");
+    if session.front_end().config.is_cluster { Ok(()) } else { Err(disabled) }
+}
+
+/// The front ends that take clients, the master first.
+fn all_nodes(session: &Session) -> Result<Vec<Address>, Failure> {
+    check_enabled(session)?;
+    let front_end = session.front_end();
+    front_end.peers.discover();
+    let db =
+        if let Some(Keyspace::Bundle(db)) = front_end.databases.keyspace(0) { db } else { BUNDLES.start };
+    let writer = front_end.registers.transactions.other_writer(db);
+    let master = writer.and_then(|writer| front_end.peers.address_of(&writer));
+    let others =
+        front_end.peers.all().into_iter().filter(Peer::takes_clients).filter_map(|peer| peer.address);
+    let mut nodes = Vec::from_iter([session.client.announced.clone()].into_iter().chain(others));
+    nodes.sort_by_key(|node| Some(node) != master.as_ref());
+    Ok(nodes)
+}
+
+fn slot_range() -> [Reply; 2] {
+    [Reply::Integer(0), Reply::Integer(LAST_SLOT.into())]
+}
