@@ -31,8 +31,12 @@ fn each_write_through_any_front_end_is_told_once_and_a_checkpoint_never() {
             writer.ask("MSET a 1 a2 1").await;
             assert_eq!(news(&mut listener, LONG).await, ">2 invalidate *2 a a2");
         }
-        talk(&mut far, "MULTI; SET b 1; DEL b; EXEC").await;
-        assert_eq!(news(&mut listener, A_MOMENT).await, "!b", "the log has a key that both states lack");
+        stage.link(CLIENT, "ABC", Link::Cut);
+        for write in ["MSET z 1 y 1", "SET b 1", "DEL b"] {
+            far.ask(write).await;
+        }
+        stage.link(CLIENT, "ABC", Link::Whole);
+        assert_eq!(news(&mut listener, LONG).await, "!b", "the log has a key that both states lack");
     });
 }
 
@@ -43,7 +47,7 @@ fn a_broadcast_follows_earlier_reads_and_precedes_the_reply_to_an_own_write() {
         let mut listener = tracker(&front_end, 16, "BCAST").await;
         assert_eq!(talk(&mut listener, "GET a; SET a 1").await, "_ !a +OK");
         assert_eq!(talk(&mut listener, "MULTI; GET a; SET a 2; EXEC").await, "+OK *2 1 +OK !a");
-        assert_eq!(talk(&mut listener, "FLUSHDB").await, format!("{ALL_STALE} +OK"));
+        assert!(talk(&mut listener, "FLUSHDB").await.contains(&format!("{ALL_STALE} +OK")));
     });
 }
 

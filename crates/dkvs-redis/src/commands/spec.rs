@@ -340,7 +340,8 @@ impl Spec {
             return Some(sort_destination(arguments.get(2..)?));
         }
         if self.name.starts_with("georadius") {
-            return Some(radius_destination(arguments.get(5..).unwrap_or_default()));
+            let options_start = if self.name.contains("bymember") { 5 } else { 6 };
+            return Some(radius_destination(arguments.get(options_start..).unwrap_or_default()));
         }
         let keys = if self.reads_streams {
             // A group or a consumer may be called `streams` too.

@@ -234,7 +234,7 @@ impl Connection {
                 self.flush_pipeline().await?;
                 let begun = Instant::now();
                 let answer = if spec.name == "client|tracking" {
-                    Box::pin(self.switch_tracking(|session| run(session, &arguments))).await
+                    Box::pin(self.switch_tracking(run, &arguments)).await
                 } else {
                     run(&mut self.session, &arguments)
                 };

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use dkvs::Operation;
+use dkvs_commands::is;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_transaction::failure::Failure;
@@ -57,10 +58,16 @@ impl Connection {
     }
 
     /// Runs `CLIENT TRACKING`. Broadcasts need the numbering before it, and their first states before its reply.
-    pub(super) async fn switch_tracking(&mut self, run: impl FnOnce(&mut Session) -> Answer) -> Answer {
+    pub(super) async fn switch_tracking(
+        &mut self,
+        run: fn(&mut Session, &[Bytes]) -> Answer,
+        arguments: &[Bytes],
+    ) -> Answer {
         let front_end = self.session.caller.front_end.clone();
-        drop(front_end.databases.await_keyspace(self.session.caller.db).await);
-        let answer = run(&mut self.session);
+        if arguments.iter().any(|word| is(word, "BCAST")) {
+            front_end.databases.await_numbering().await?;
+        }
+        let answer = run(&mut self.session, arguments);
         if let Some(tracker) = &self.session.tracker {
             front_end.tracking.broadcasts.confirm(&tracker.reader).await;
         }

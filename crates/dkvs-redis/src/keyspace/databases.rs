@@ -25,7 +25,7 @@ const MEETING_MAX: Duration = Duration::from_secs(5);
 
 const OUT_OF_RANGE: Failure = Failure::fixed("ERR DB index is out of range");
 
-pub(crate) const UNDECIDED: Failure = Failure::of(
+const UNDECIDED: Failure = Failure::of(
     FailureKind::Unavailable,
     "TRYAGAIN a new cluster serves this database once all its servers have met: start the others",
 );

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use dkvs_commands::{integer, is};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::limits::KEY_LEN_MAX;
-use dkvs_core::numbering::Numbering;
 use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
@@ -14,7 +13,6 @@ use dkvs_transaction::failure::Failure;
 use super::connection::visible_clients;
 use crate::clients::Client;
 use crate::commands::spec::Answer;
-use crate::keyspace::databases::UNDECIDED;
 use crate::session::{Session, Tracker, TrackingMode};
 
 /// The most prefixes of one connection.
@@ -165,13 +163,14 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
 /// The bundles whose changes the client may hear of.
 fn audible_bundles(session: &Session) -> Result<Vec<u8>, Failure> {
     let databases = &session.front_end().databases;
-    let numbering = databases.numbering();
-    if numbering == Numbering::Undecided {
-        return Err(UNDECIDED);
-    } else if !databases.keyspace(session.caller.db).is_some_and(Keyspace::is_followed) {
+    if !databases.keyspace(session.caller.db).is_some_and(Keyspace::is_followed) {
         return Err(Failure::unsupported(format_args!("only a bundle has broadcasts: {USE_BUNDLE}")));
     }
-    Ok(numbering.stored_bundles().filter(|db| session.caller.may_see(Keyspace::Bundle(*db))).collect())
+    Ok(databases
+        .numbering()
+        .stored_bundles()
+        .filter(|db| session.caller.may_see(Keyspace::Bundle(*db)))
+        .collect())
 }
 
 /// The prefixes that the command adds. Without any, the client hears of all keys.
