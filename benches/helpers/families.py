@@ -3,6 +3,7 @@
 import contextlib
 import csv
 import itertools
+import random
 import subprocess
 import tempfile
 import time
@@ -51,6 +52,7 @@ def trials(many: int) -> Iterator[Trial]:
             "`HSET`": f"HSET hash:{size} {ANY} {ANY}{VALUE}",
             "`LPUSH`": f"LPUSH list:{size} {VALUE}",
             "`ZADD`": f"ZADD scores:{size} {ANY} {ANY}",
+            "`GEOSEARCH`": f"GEOSEARCH places:{size} FROMMEMBER {ANY} BYRADIUS 2 km",
             "`XADD`": f"XADD stream:{size} MAXLEN {size} * field {VALUE}",
         }
         for title, command in commands.items():
@@ -62,9 +64,15 @@ def trials(many: int) -> Iterator[Trial]:
         yield Trial(f"`GET` of {kilobytes} kB", FEW // 10, ["GET", key])
 
 
+def any_place(places: random.Random) -> str:
+    """Among a million of these, a dozen lie within 2 km of each."""
+    return f"{places.uniform(0, 10):.6f} {places.uniform(40, 50):.6f}"
+
+
 def fill(server: Server, size: int) -> None:
     """Each batch is a transaction, so that every system syncs it once."""
     redis = Redis(server)
+    places = random.Random(1)
     for start in range(0, size, FILL_BATCH):
         numbers = [f"{number:012}" for number in range(start, min(size, start + FILL_BATCH))]
         commands = [
@@ -72,6 +80,7 @@ def fill(server: Server, size: int) -> None:
             f"HSET hash:{size} " + " ".join(f"{number} {VALUE}" for number in numbers),
             f"LPUSH list:{size} " + " ".join(VALUE for _ in numbers),
             f"ZADD scores:{size} " + " ".join(f"{number} {number}" for number in numbers),
+            f"GEOADD places:{size} " + " ".join(f"{any_place(places)} {number}" for number in numbers),
             *(f"XADD stream:{size} * field {VALUE}" for _ in numbers),
         ]
         send(redis, ["MULTI", *commands])
