@@ -41,7 +41,7 @@ impl Monitors {
         self.has_any.store(true, Ordering::Relaxed);
     }
 
-    /// Shows a command that `sender` may run. As in Redis, those of administrators are left out.
+    /// Shows a command that `sender` may run. As in Redis, administrative ones are left out.
     pub(crate) fn show(&self, sender: &Client, db: u8, spec: &Spec, words: &[Bytes]) {
         if !self.has_any.load(Ordering::Relaxed) || spec.flags.names.contains(&"admin") {
             return;

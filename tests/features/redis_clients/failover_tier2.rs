@@ -240,6 +240,12 @@ async fn cluster_clients_leave_a_master_that_is_killed_or_frozen() {
             };
             eventually("the first owner to be the master of two replicas", names_master).await;
         }
+        let mut subscriber = RawClient::connect(servers.front_ends[1]).await;
+        subscriber.last(&format!("AUTH {}; SUBSCRIBE news", credential(Role::Read))).await;
+        let mut counter = RawClient::connect(servers.front_ends[2]).await;
+        let count = counter.last(&format!("AUTH {}; PUBSUB NUMSUB news", credential(Role::Read))).await;
+        assert_eq!(count, "[news, 0]", "cluster clients add up the counts of all servers");
+
         let start = |(mode, program, module): (&str, _, _)| {
             let mut program = client_program(program, &[module])?;
             program

@@ -83,6 +83,24 @@ async fn a_limited_client_learns_nothing_of_other_databases_and_their_clients() 
 }
 
 #[tokio::test]
+async fn broadcasts_have_only_the_databases_of_the_last_credential() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::with_credentials(&cluster).await;
+    let mut admin = log_in(&front_end, &credential(Role::Admin)).await;
+    let mut listener = log_in(&front_end, &credential(Role::Admin)).await;
+    let id = listener.ask("CLIENT ID").await;
+    let commands = format!("CLIENT TRACKING ON BCAST REDIRECT {id}; AUTH {}; SUBSCRIBE any", limited("1,2"));
+    assert_eq!(listener.last(&commands).await, "[subscribe, any, 1]");
+    assert_eq!(admin.last("SET theirs v; SELECT 1; SET ours v").await, "OK");
+    // On a slow machine, the listener may first be told to empty its cache.
+    let mut heard = listener.reply().await;
+    while heard.ends_with("nil]") {
+        heard = listener.reply().await;
+    }
+    assert_eq!(heard, "[message, __redis__:invalidate, [ours]]");
+}
+
+#[tokio::test]
 async fn teams_share_channels_but_not_keyspace_events() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::with_credentials(&cluster).await;

@@ -64,16 +64,20 @@ impl Broadcasts {
         Self { listeners: Mutex::default(), bundles, undelivered }
     }
 
-    /// Gives a reader more prefixes. A new listener hears of these `bundles`.
-    pub(crate) fn add(&self, reader: &Arc<Reader>, bundles: Vec<u8>, prefixes: Vec<Bytes>) {
+    /// Makes a reader a listener of just these `bundles`, and gives it more prefixes.
+    pub(crate) fn listen(&self, reader: &Arc<Reader>, bundles: Vec<u8>, prefixes: Vec<Bytes>) {
+        for db in &bundles {
+            self.bundle(*db).listener_count.send_modify(|count| *count += 1);
+        }
         let mut listeners = lock(&self.listeners);
-        let listener = listeners.entry(reader.id).or_insert_with(|| {
-            for db in &bundles {
-                self.bundle(*db).listener_count.send_modify(|count| *count += 1);
-            }
-            Listener { reader: reader.clone(), bundles, prefixes: Vec::new(), is_confirmed: false }
+        let listener = listeners.entry(reader.id).or_insert_with(|| Listener {
+            reader: reader.clone(),
+            bundles: Vec::new(),
+            prefixes: Vec::new(),
+            is_confirmed: false,
         });
         listener.prefixes.extend(prefixes);
+        self.leave(std::mem::replace(&mut listener.bundles, bundles));
     }
 
     /// Waits until a listener's bundles are followed. Its client may get its `OK` afterwards.
@@ -91,9 +95,8 @@ impl Broadcasts {
     }
 
     pub(super) fn remove(&self, reader: &Reader) {
-        let listener = lock(&self.listeners).remove(&reader.id);
-        for db in listener.into_iter().flat_map(|listener| listener.bundles) {
-            self.bundle(db).listener_count.send_modify(|count| *count -= 1);
+        if let Some(listener) = lock(&self.listeners).remove(&reader.id) {
+            self.leave(listener.bundles);
         }
     }
 
@@ -162,6 +165,12 @@ impl Broadcasts {
             }
         }
         root == first
+    }
+
+    fn leave(&self, bundles: Vec<u8>) {
+        for db in bundles {
+            self.bundle(db).listener_count.send_modify(|count| *count -= 1);
+        }
     }
 
     fn invalidate(&self, Listener { reader, .. }: &Listener, keys: Option<Vec<Bytes>>) {

@@ -54,7 +54,11 @@ pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     start(async move {
         let mut sums: Vec<_> =
             topics.iter().map(|topic| front_end.subscriptions.subscribers(topic)).collect();
-        for answer in front_end.peers.ask_all(&FrontEndAsk::Subscribers(topics.clone())).await {
+        // A cluster client asks each server, and adds up the counts by itself.
+        let ask = FrontEndAsk::Subscribers(topics.clone());
+        let answers =
+            if front_end.config.is_cluster { Vec::new() } else { front_end.peers.ask_all(&ask).await };
+        for answer in answers {
             if let FrontEndAnswer::Counts(counts) = answer {
                 for (sum, count) in sums.iter_mut().zip(counts) {
                     *sum += count as usize;

@@ -136,11 +136,12 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
              different mode.",
         ));
     }
-    let wishes = if has_broadcasts {
-        Some((audible_bundles(session)?, new_prefixes(session, options)?))
-    } else {
-        None
-    };
+    if has_broadcasts
+        && !session.front_end().databases.keyspace(session.caller.db).is_some_and(Keyspace::is_followed)
+    {
+        return Err(Failure::unsupported(format_args!("only a bundle has broadcasts: {USE_BUNDLE}")));
+    }
+    let prefixes = if has_broadcasts { new_prefixes(session, options)? } else { Vec::new() };
     let tracker = session.tracker.get_or_insert_with(|| {
         Box::new(Tracker::new(session.caller.front_end.tracking.clone(), session.client.clone(), mode))
     });
@@ -154,23 +155,20 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
     tracker.has_no_loop = options.has_no_loop;
     tracker.reader.redirect_to(options.redirect.as_ref());
     session.client.about().redirect = Some(tracker.reader.redirect().unwrap_or(0));
-    if let Some((bundles, prefixes)) = wishes {
-        session.caller.front_end.tracking.broadcasts.add(&tracker.reader, bundles, prefixes);
-    }
+    update_broadcasts(session, prefixes);
     Ok(())
 }
 
-/// The bundles whose changes the client may hear of.
-fn audible_bundles(session: &Session) -> Result<Vec<u8>, Failure> {
-    let databases = &session.front_end().databases;
-    if !databases.keyspace(session.caller.db).is_some_and(Keyspace::is_followed) {
-        return Err(Failure::unsupported(format_args!("only a bundle has broadcasts: {USE_BUNDLE}")));
-    }
-    Ok(databases
-        .numbering()
-        .stored_bundles()
-        .filter(|db| session.caller.may_see(Keyspace::Bundle(*db)))
-        .collect())
+/// Lets a client with broadcasts hear of the bundles that its credential covers now, and of further `prefixes`.
+pub(super) fn update_broadcasts(session: &Session, prefixes: Vec<Bytes>) {
+    let Some(tracker) = session.tracker.as_ref().filter(|tracker| tracker.mode == TrackingMode::Broadcast)
+    else {
+        return;
+    };
+    let front_end = session.front_end();
+    let all = front_end.databases.numbering().stored_bundles();
+    let visible = all.filter(|db| session.caller.may_see(Keyspace::Bundle(*db)));
+    front_end.tracking.broadcasts.listen(&tracker.reader, visible.collect(), prefixes);
 }
 
 /// The prefixes that the command adds. Without any, the client hears of all keys.
