@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Finds the ring and checks the quorums against it.
     pub(crate) async fn open(common: &Common) -> Result<Self, Failure> {
-        let mut client = connect(common).await?;
+        let mut client = connect(common, config_with_credential(common)?).await?;
         if let Some(name) = &common.datacenter {
             client.set_datacenter(name).await?;
         }
@@ -182,9 +182,19 @@ pub(crate) fn require_admin(common: &Common) -> Result<(), Failure> {
     if role >= dkvs::Role::Admin { Ok(()) } else { Err(Failure::NeedsAdmin(role)) }
 }
 
-async fn connect(common: &Common) -> Result<Client, Failure> {
+/// Whether the servers were silent only because this client has a credential, and they have no key to check it.
+pub(crate) async fn is_cluster_without_key(failure: &Failure, common: &Common) -> bool {
+    let is_silence = matches!(failure, Failure::NobodyAnswered | Failure::NoRing { .. })
+        || matches!(failure, Failure::Client(error) if is_about_ring(error));
+    if !is_silence || !matches!(credential::find(common), Ok(Some(_))) {
+        return false;
+    }
+    let Ok(client) = connect(common, config(common)).await else { return false };
+    client.refresh().await.is_ok()
+}
+
+async fn connect(common: &Common, config: ClientConfig) -> Result<Client, Failure> {
     let source = Source::of(common)?;
-    let config = config_with_credential(common)?;
     let client = match &source.ring {
         RingAt::File(file) => {
             let list = read_servers(file).map_err(|reason| source.wrong(&reason))?;

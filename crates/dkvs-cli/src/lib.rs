@@ -131,6 +131,14 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
         }
         until_ctrl_c(operation).await
     });
+    let ended = match ended {
+        Err(failure) if runtime.block_on(connect::is_cluster_without_key(&failure, common)) => Err(Failure::Usage(
+            "this cluster has no key, so it ignores callers with a credential: unset DKVS_CREDENTIAL and \
+             DKVS_CREDENTIAL_FILE, and leave out --credential-file"
+                .into(),
+        )),
+        ended => ended,
+    };
     // A DNS lookup may still be running. It cannot be interrupted, so do not wait for it.
     runtime.shutdown_background();
     if matches!(ended, Err(Failure::NobodyAnswered)) && !common.json {

@@ -430,6 +430,7 @@ mod tests {
             let mut config = Config::read(&directory.join(format!("server-{number}.toml"))).unwrap();
             assert_eq!(config.listen.take(), Some(entry.name.to_string()));
             assert_eq!(config.redis.take(), Some(format!("127.0.0.1:638{number}")));
+            assert_eq!(config.http.take(), Some(format!("127.0.0.1:808{number}")));
             assert_eq!(config.ring_file.take(), Some(directory.join("servers.txt")));
             assert_eq!(config, small);
         }

@@ -27,18 +27,15 @@ impl Terminal {
     /// Ports that other tests may use are replaced by free ones.
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let ports = free_ports(3);
-        let redis_ports = free_ports(3);
+        let ports = free_ports(9);
         let configs = Path::new("configs/three-servers");
         fs::create_dir_all(directory.path().join(configs)).unwrap();
         for name in ["server-1.toml", "server-2.toml", "server-3.toml", "servers.txt"] {
             let file = configs.join(name);
             let mut text = fs::read_to_string(Path::new("..").join(&file)).unwrap();
-            for (server, (port, redis_port)) in (1..).zip(ports.iter().zip(&redis_ports)) {
-                for before in [':', ' '] {
-                    text = text.replace(&format!("{before}400{server}"), &format!("{before}{port}"));
-                }
-                text = text.replace(&format!(":638{server}"), &format!(":{redis_port}"));
+            for (old, new) in [4001, 4002, 4003, 6381, 6382, 6383, 8081, 8082, 8083].iter().zip(&ports) {
+                text = text.replace(&format!(":{old}\""), &format!(":{new}\""));
+                text = text.replace(&format!(" {old} "), &format!(" {new} "));
             }
             fs::write(directory.path().join(file), text).unwrap();
         }

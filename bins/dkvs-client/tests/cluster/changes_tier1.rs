@@ -52,7 +52,7 @@ fn keys_stay_while_copies_and_weights_change() {
     assert!(changed.text().contains(" of the keys get another owner ("), "{changed:?}");
     cluster.run("put during change").is(0, "OK\n", "");
     cluster.run("get during").is(0, "OK change\n", "");
-    assert_eq!(cluster.run("cluster status --wait").code, 0);
+    assert_eq!(cluster.run("cluster status --wait 100s").code, 0);
     cluster.run("keys --count").is(0, "201\n", "");
     cluster.run("get during").is(0, "OK change\n", "");
 }

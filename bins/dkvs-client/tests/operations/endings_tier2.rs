@@ -4,6 +4,8 @@ use std::fs::File;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use dkvs_tests::keys::credential;
+
 use crate::helpers::cluster::{Cluster, Ran, client, ran};
 use crate::operations::endings_helpers::one_of_three;
 
@@ -39,6 +41,16 @@ fn a_cluster_that_is_silent_altogether_is_status_3() {
         got.stderr.contains("; the client has its list of servers from servers.txt. A cluster with a key"),
         "{got:?}"
     );
+}
+
+#[test]
+fn a_cluster_without_a_key_is_named_as_the_reason_why_a_credential_gets_no_answer() {
+    let cluster = Cluster::start();
+    std::fs::write(cluster.directory.path().join("credential"), credential(dkvs::Role::Admin)).unwrap();
+    for op in ["get k", "status", &format!("--connect {} put k v", cluster.names[0])] {
+        let ran = cluster.run(&format!("--timeout 2s --credential-file credential {op}"));
+        assert!(ran.code == 2 && ran.stderr.contains("this cluster has no key"), "{op}: {ran:?}");
+    }
 }
 
 #[test]

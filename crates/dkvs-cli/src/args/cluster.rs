@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Subcommand;
 use clap::builder::ValueHint;
@@ -10,7 +11,7 @@ use dkvs::ServerName;
 use dkvs::cluster::Zone;
 use dkvs::servers::Host;
 
-use super::numbers::count;
+use super::numbers::{count, run_time};
 use crate::failure::Failure;
 
 const CLUSTER_HELP: &str = "\
@@ -72,9 +73,13 @@ pub(crate) struct ClusterOp {
 pub(crate) enum ClusterCommand {
     /// Show all servers, and how far a change is
     Status {
-        /// Wait until no change is under way
-        #[arg(long)]
-        wait: bool,
+        /// First wait until no change is under way, for at most TIME [default: no limit]
+        #[arg(long, value_name = "TIME", num_args = 0..=1, value_parser = run_time)]
+        #[expect(
+            clippy::option_option,
+            reason = "so clap tells a flag without a value from one with a value"
+        )]
+        wait: Option<Option<Duration>>,
     },
     /// Add a server; start it first, on an empty data directory
     Add {

@@ -33,10 +33,14 @@ pub(crate) async fn run(
     if let ClusterCommand::Status { wait } = op.command {
         // With `--wait`, a failed refresh is tolerated if the client knows a view (its epoch is not 0). It can know one
         // only if a server has answered a moment ago.
-        if !wait || client.ring().epoch() == 0 {
+        if wait.is_none() || client.ring().epoch() == 0 {
             refreshed?;
         }
-        return status::run(&client, wait, out).await;
+        let status = match wait {
+            Some(time_max) => status::ended(&client, time_max).await?,
+            None => client.cluster().await?,
+        };
+        return status::show(&client, &status, out);
     }
     refreshed?;
     if let ClusterCommand::Recover { registers: true, yes, .. } = op.command {

@@ -10,7 +10,7 @@ use dkvs::{Client, ClusterStatus, Member, Numbering, Ring, ServerName};
 use dkvs_bulk::terminal::{Progress, grouped, note};
 use serde::Serialize;
 
-use super::{datacenters, sizes};
+use super::{datacenters, sizes, under_way};
 use crate::failure::Failure;
 use crate::output::{Format, Output, uptime};
 
@@ -54,13 +54,16 @@ struct ServerJson {
     down_ms: Option<u64>,
 }
 
-pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let status = if wait { ended(client).await? } else { client.cluster().await? };
+pub(super) fn show(
+    client: &Client,
+    status: &ClusterStatus,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
     match out.format() {
         Format::Text | Format::Raw => {
             let view = &status.view;
             out.text(format_args!("epoch {}: {}\n", view.epoch, sizes(&view.old, view.new.as_ref())))?;
-            let table = table(&status);
+            let table = table(status);
             out.table(&table, &[1, table[0].len() - 1])?;
             let protocol = view.features().protocol();
             let db0 = match view.features().numbering() {
@@ -74,7 +77,7 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
             }
             out.finish()?;
             let mut advice: Vec<_> =
-                status.members.iter().filter_map(|member| advice(&status, member)).collect();
+                status.members.iter().filter_map(|member| advice(status, member)).collect();
             let mut given = BTreeSet::new();
             advice.retain(|text| given.insert(text.clone()));
             for text in &advice {
@@ -82,12 +85,13 @@ pub(super) async fn run(client: &Client, wait: bool, out: &mut Output<impl Write
             }
             Ok(())
         }
-        Format::Json => out.json(&status_json(&status)),
+        Format::Json => out.json(&status_json(status)),
     }
 }
 
 /// Waits until no change is in progress.
-async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
+pub(super) async fn ended(client: &Client, time_max: Option<Duration>) -> Result<ClusterStatus, Failure> {
+    let began = Instant::now();
     let mut progress = Progress::new(Some(1));
     let mut most = 0;
     let mut heard = Instant::now();
@@ -102,6 +106,9 @@ async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
                 if heard.elapsed() > SILENCE_MAX {
                     return Err(Failure::Unhealthy(Vec::from_iter(advice(&status, member))));
                 }
+            }
+            Ok(status) if time_max.is_some_and(|time_max| began.elapsed() >= time_max) => {
+                return Err(Failure::Unhealthy(vec![under_way(&status)]));
             }
             Ok(status) => {
                 heard = Instant::now();

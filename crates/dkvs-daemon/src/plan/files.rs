@@ -6,16 +6,15 @@ use std::path::{Path, PathBuf};
 use dkvs_auth::{Role, Secrets};
 use dkvs_core::ring::servers::{Host, ServerList, ServerName};
 
-use super::machines::{NATIVE_PORT, Network};
+use super::machines::Network;
+use super::ports::Ports;
 use super::{HOSTS, KEY_FILE};
-
-pub(super) const REDIS_PORT: u16 = 6379;
-pub(super) const HTTP_PORT: u16 = 8080;
 
 /// All files but the original key, with their paths in the directory.
 pub(super) fn all(
     servers: &ServerList,
     count: u16,
+    ports: Ports,
     allow: &[Network],
     secrets: &Secrets,
 ) -> Vec<(PathBuf, String)> {
@@ -26,18 +25,18 @@ pub(super) fn all(
         ("admin.credential".into(), credential(Role::Admin, "admin")),
         ("app.credential".into(), credential(Role::Write, "app")),
         ("monitoring/monitor.credential".into(), credential(Role::Monitor, "metrics")),
-        ("monitoring/prometheus.yml".into(), prometheus(servers)),
+        ("monitoring/prometheus.yml".into(), prometheus(servers, ports)),
     ];
-    let addresses = firsts(servers).filter_map(ServerName::ip);
+    let addresses = firsts(servers, ports).filter_map(ServerName::ip);
     let sources: Vec<Network> = allow.iter().copied().chain(addresses.map(Network::from)).collect();
     // An IPv6 socket serves IPv4 too, but some machines have no IPv6.
     let has_ipv6 = sources.iter().any(|source| source.address.is_ipv6());
     let wildcard = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let firewall = if allow.is_empty() { None } else { Some(firewall(&sources, &native_ports(count))) };
-    for host in firsts(servers).map(ServerName::host) {
+    let firewall = if allow.is_empty() { None } else { Some(firewall(&sources, count, ports)) };
+    for host in firsts(servers, ports).map(ServerName::host) {
         let directory = Path::new(HOSTS).join(host.to_string());
         files.extend([
-            (directory.join("dkvs.toml"), settings(host, count, wildcard)),
+            (directory.join("dkvs.toml"), settings(host, count, ports, wildcard)),
             (directory.join("servers.txt"), ring.clone()),
             (directory.join(KEY_FILE), secrets.text().to_string()),
             (directory.join("openssl.cnf"), certificate_request(host)),
@@ -48,13 +47,8 @@ pub(super) fn all(
 }
 
 /// The first server of each machine.
-fn firsts(servers: &ServerList) -> impl Iterator<Item = &ServerName> {
-    servers.iter().map(|entry| &entry.name).filter(|name| name.port() == NATIVE_PORT)
-}
-
-/// The ports of a machine's `count` servers.
-pub(super) fn native_ports(count: u16) -> String {
-    if count == 1 { NATIVE_PORT.to_string() } else { format!("{NATIVE_PORT}-{}", NATIVE_PORT + count - 1) }
+fn firsts(servers: &ServerList, ports: Ports) -> impl Iterator<Item = &ServerName> {
+    servers.iter().map(|entry| &entry.name).filter(move |name| name.port() == ports.native)
 }
 
 fn address(host: &Host, port: u16) -> String {
@@ -64,11 +58,11 @@ fn address(host: &Host, port: u16) -> String {
     }
 }
 
-fn settings(host: &Host, count: u16, wildcard: IpAddr) -> String {
+fn settings(host: &Host, count: u16, ports: Ports, wildcard: IpAddr) -> String {
     let [native, redis, http] =
-        [NATIVE_PORT, REDIS_PORT, HTTP_PORT].map(|port| SocketAddr::new(wildcard, port));
-    let advertise = address(host, NATIVE_PORT);
-    let announce = address(host, REDIS_PORT);
+        [ports.native, ports.redis, ports.http].map(|port| SocketAddr::new(wildcard, port));
+    let advertise = address(host, ports.native);
+    let announce = address(host, ports.redis);
     let several = if count > 1 { format!("servers_per_machine = {count}\n") } else { String::new() };
     format!(
         r#"# The server on {host}. `dkvs-server settings` explains all settings.
@@ -113,7 +107,9 @@ extendedKeyUsage = serverAuth
 }
 
 /// The nftables rules. They have no host names, because a machine loads them at boot, before it can resolve any.
-fn firewall(sources: &[Network], native: &str) -> String {
+fn firewall(sources: &[Network], count: u16, ports: Ports) -> String {
+    let Ports { redis, http, .. } = ports;
+    let native = ports.of_servers(count);
     let accept = |source: &Network| {
         format!("        {} saddr {source} accept\n", if source.address.is_ipv4() { "ip" } else { "ip6" })
     };
@@ -129,16 +125,16 @@ table inet dkvs {{
         type filter hook input priority filter; policy accept;
         iif lo accept
 {accepted}        udp dport {native} drop
-        tcp dport {{ {native}, {REDIS_PORT}, {HTTP_PORT} }} drop
+        tcp dport {{ {native}, {redis}, {http} }} drop
     }}
 }}
 "
     )
 }
 
-fn prometheus(servers: &ServerList) -> String {
-    let target = |host| format!("          - \"{}\"\n", address(host, HTTP_PORT));
-    let targets: String = firsts(servers).map(|first| target(first.host())).collect();
+fn prometheus(servers: &ServerList, ports: Ports) -> String {
+    let target = |host| format!("          - \"{}\"\n", address(host, ports.http));
+    let targets: String = firsts(servers, ports).map(|first| target(first.host())).collect();
     format!(
         "# Put alerts.yml, and the certificate of the servers' authority as ca.crt, beside this file.
 rule_files: [alerts.yml]

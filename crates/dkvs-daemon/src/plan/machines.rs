@@ -11,10 +11,6 @@ use dkvs_core::text;
 
 use crate::config::check_path;
 
-/// The port of each machine's first server. It is the default of `dkvs-client`, which therefore needs no address on a
-/// server's machine.
-pub(super) const NATIVE_PORT: u16 = 1234;
-
 /// An IP address, with or without the length of a prefix.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Network {
@@ -48,12 +44,12 @@ impl fmt::Display for Network {
     }
 }
 
-pub(super) fn from_arguments(hosts: &[String]) -> anyhow::Result<ServerList> {
-    list(hosts.iter().map(|host| machine(host)).collect::<anyhow::Result<_>>()?)
+pub(super) fn from_arguments(hosts: &[String], port: u16) -> anyhow::Result<ServerList> {
+    list(hosts.iter().map(|host| machine(host, port)).collect::<anyhow::Result<_>>()?)
 }
 
 /// Reads a file with a `HOST[=ZONE]` in each line. It may have empty lines and comments.
-pub(super) fn read(path: &Path) -> anyhow::Result<ServerList> {
+pub(super) fn read(path: &Path, port: u16) -> anyhow::Result<ServerList> {
     check_path("--hosts-file", path, Path::new(""))?;
     let unreadable = || format!("cannot read {}", path.display());
     let bytes = crate::small_file::read(path).with_context(unreadable)?;
@@ -61,7 +57,8 @@ pub(super) fn read(path: &Path) -> anyhow::Result<ServerList> {
     for (number, line) in (1..).zip(text::lines(text::decode(&bytes).with_context(unreadable)?)) {
         let content = line.split('#').next().unwrap_or(line).trim();
         if !content.is_empty() {
-            entries.push(machine(content).with_context(|| format!("{} line {number}", path.display()))?);
+            entries
+                .push(machine(content, port).with_context(|| format!("{} line {number}", path.display()))?);
         }
     }
     ensure!(
@@ -72,11 +69,11 @@ pub(super) fn read(path: &Path) -> anyhow::Result<ServerList> {
     list(entries)
 }
 
-fn machine(text: &str) -> anyhow::Result<ServerEntry> {
+fn machine(text: &str, port: u16) -> anyhow::Result<ServerEntry> {
     let (host, zone) = text.split_once('=').map_or((text, None), |(host, zone)| (host, Some(zone)));
-    let name = ServerName::new(host, NATIVE_PORT).map_err(|error| match error {
+    let name = ServerName::new(host, port).map_err(|error| match error {
         NameError::Host { value, fault } => anyhow!(
-            "the host {value:?} {fault}; write HOST or HOST=ZONE, with a name or an IP address, and without a port"
+            "the host {value:?} {fault}; write HOST or HOST=ZONE, with a name or an IP address, and give a port with --port"
         ),
         other @ (NameError::Port { .. } | NameError::Form { .. }) => other.into(),
     })?;

@@ -11,6 +11,8 @@
 
 mod machines;
 
+mod ports;
+
 mod ring;
 
 mod files;
@@ -29,6 +31,7 @@ use dkvs_core::ring::servers;
 use dkvs_core::text;
 
 use self::machines::Network;
+use self::ports::Ports;
 use crate::config::check_path;
 use crate::settings::SERVERS_PER_MACHINE_MAX;
 
@@ -67,6 +70,9 @@ pub(crate) struct PlanOptions {
     #[arg(long, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SERVERS_PER_MACHINE_MAX)))]
     servers_per_machine: Option<u16>,
+
+    #[command(flatten)]
+    ports: Ports,
 }
 
 pub(crate) fn run(options: &PlanOptions) -> anyhow::Result<()> {
@@ -76,7 +82,7 @@ pub(crate) fn run(options: &PlanOptions) -> anyhow::Result<()> {
 
 /// Writes the files, and returns what to tell the operator.
 fn write(
-    PlanOptions { directory, hosts, hosts_file, allow, copies, servers_per_machine }: &PlanOptions,
+    PlanOptions { directory, hosts, hosts_file, allow, copies, servers_per_machine, ports }: &PlanOptions,
 ) -> anyhow::Result<String> {
     check_path("DIRECTORY", directory, Path::new(""))?;
     ensure!(
@@ -92,17 +98,18 @@ fn write(
         );
     }
     let hosts = match hosts_file {
-        Some(path) => machines::read(path)?,
-        None => machines::from_arguments(hosts)?,
+        Some(path) => machines::read(path, ports.native)?,
+        None => machines::from_arguments(hosts, ports.native)?,
     };
     let (earlier_count, nodes) = earlier_sizes(directory).unzip();
     let count = servers_per_machine.or(earlier_count).unwrap_or(1);
+    ports.check(count)?;
     let servers =
         ring::servers(&hosts, count, nodes, &servers::parse_copies(copies.iter().map(String::as_str))?)?;
     let secrets = cluster_key(directory)?;
     let mut written = 0;
     let mut differing = String::new();
-    for (name, text) in files::all(&servers, count, allow, &secrets) {
+    for (name, text) in files::all(&servers, count, *ports, allow, &secrets) {
         let path = directory.join(name);
         match fs::read(&path) {
             Ok(present) if present == text.as_bytes() => {}
@@ -129,7 +136,7 @@ fn write(
     if hosts.len() < 3 {
         report += "With fewer than three machines, the cluster stops when one fails.\n";
     }
-    Ok(report + &next_steps(directory, count, !allow.is_empty()))
+    Ok(report + &next_steps(directory, count, *ports, !allow.is_empty()))
 }
 
 /// The number of servers per machine and their COUNT of virtual nodes, if an earlier call has chosen them. They are
@@ -185,13 +192,12 @@ fn create(path: &Path, text: &str) -> anyhow::Result<()> {
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn next_steps(directory: &Path, count: u16, has_firewall: bool) -> String {
+fn next_steps(directory: &Path, count: u16, ports: Ports, has_firewall: bool) -> String {
     let firewall = if has_firewall {
         "Load the firewall rules on each machine: nft -f /etc/dkvs/firewall.nft".into()
     } else {
-        let native = files::native_ports(count);
-        let redis = files::REDIS_PORT;
-        let http = files::HTTP_PORT;
+        let Ports { redis, http, .. } = ports;
+        let native = ports.of_servers(count);
         format!(
             "Open the ports {native} (UDP and TCP), {redis} and {http}, or get nftables rules with --allow."
         )

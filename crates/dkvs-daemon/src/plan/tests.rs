@@ -145,3 +145,24 @@ fn the_servers_of_many_machines_are_loaded_evenly_and_no_machine_has_two_copies(
         );
     }
 }
+
+#[test]
+fn no_file_has_a_default_port_that_was_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let clash = plan(directory, "kv1 --servers-per-machine 2 --redis-port 1235").unwrap_err();
+    assert!(clash.contains("--port 1234-1235, --redis-port 1235"), "{clash}");
+    plan(directory, "kv1 kv2 --allow 10.0.0.0/24 --port 4000 --redis-port 7379 --http-port 9080").unwrap();
+    for (file, expected) in [
+        ("servers.txt", "kv2 4000"),
+        ("hosts/kv1/dkvs.toml", "redis_announce = \"kv1:7379\""),
+        ("hosts/kv1/firewall.nft", "{ 4000, 7379, 9080 }"),
+        ("monitoring/prometheus.yml", "kv2:9080"),
+    ] {
+        let text = text(directory, file);
+        assert!(
+            text.contains(expected) && !["1234", "6379", "8080"].iter().any(|port| text.contains(port)),
+            "{text}"
+        );
+    }
+}
