@@ -171,7 +171,7 @@ impl FrontEnd {
         if self.config.metrics.count_refusals(RefusalReason::QuorumKeys, command, 1) == 1 {
             tracing::warn!(
                 command,
-                "quorum keys refuse a Redis command that needs consistent keys: let the client {USE_BUNDLE}"
+                "quorum keys refuse a Redis command that needs an atomic change: let the client {USE_BUNDLE}"
             );
         }
         Failure::needs_register(command)

@@ -153,7 +153,7 @@ impl Failure {
 
     /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
     pub fn needs_register(command: &str) -> Self {
-        let text = format_args!("{command} needs a consistent key: {USE_BUNDLE}");
+        let text = format_args!("{command} does not work on quorum keys: {USE_BUNDLE}");
         Self::refused(RefusalReason::QuorumKeys, text)
     }
 

@@ -11,7 +11,7 @@ async fn commands_on_keys_know_collections_and_refusals_tell_the_reason() {
     let front_end = RedisFrontEnd::open(&cluster).await;
     let mut client = front_end.connect().await;
     let table = [
-        ("HSET h f v", "ERR HSET needs a consistent key"),
+        ("HSET h f v", "ERR HSET does not work on quorum keys"),
         ("SELECT 101", "OK"),
         ("HSET h f v", "1"),
         ("RPUSH l a b", "2"),

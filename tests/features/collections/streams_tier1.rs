@@ -61,7 +61,11 @@ async fn a_read_of_several_streams_delivers_nothing_if_one_lacks_the_group() {
     for db in [101, 16] {
         front_end.select(db).await.check(&table).await;
     }
-    front_end.select(100).await.check(&[("XGROUP CREATE a g 0", "ERR XGROUP needs a consistent key…")]).await;
+    front_end
+        .select(100)
+        .await
+        .check(&[("XGROUP CREATE a g 0", "ERR XGROUP does not work on quorum keys…")])
+        .await;
 }
 
 #[tokio::test]

@@ -191,11 +191,11 @@ async fn quorum_keys_count_what_they_refuse() {
     let metrics = Arc::clone(&config.metrics);
     let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
     let table = [
-        ("INCR n", &*format!("ERR INCR needs a consistent key: {USE_BUNDLE}")),
+        ("INCR n", &*format!("ERR INCR does not work on quorum keys: {USE_BUNDLE}")),
         ("MULTI; SET n 1; INCR n; EXEC", "EXECABORT…"),
-        ("SET n 1 EX 10 NX", "ERR SET NX needs…"),
+        ("SET n 1 EX 10 NX", "ERR SET NX does not work…"),
         ("SET n 1 GET NX XX", "ERR syntax error"),
-        ("WATCH n", "ERR WATCH needs…"),
+        ("WATCH n", "ERR WATCH does not work…"),
         ("EXISTS n", "0"),
     ];
     front_end.connect().await.check(&table).await;
@@ -315,7 +315,7 @@ async fn a_new_cluster_serves_each_kind_of_key_from_the_first_command_and_report
     let mut command = Command::new(binary("dkvs-server"));
     let server = Process::start(command.args(arguments.split(' ')).current_dir(&directory), Stdio::piped());
     let server = server.expect("the server starts");
-    for (db, expected) in [(0, "$-1"), (116, "$-1"), (100, "-ERR GETDEL needs")].repeat(2) {
+    for (db, expected) in [(0, "$-1"), (116, "$-1"), (100, "-ERR GETDEL does not work")].repeat(2) {
         // On a busy machine the servers may miss the front end's timeout. Then a bundle closes the connection.
         let reply = eventually("a reply that is no timeout", || async {
             let mut client = RawClient::select(address, db).await;

@@ -69,7 +69,7 @@ async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
         ),
         ("SELECT 100", "OK"),
         (&eval("return KEYS[1]", "1 a"), "a"),
-        (&after_set("", "1 a"), "ERR EVAL needs a consistent key…"),
+        (&after_set("", "1 a"), "ERR EVAL does not work on quorum keys…"),
     ];
     front_end.select(101).await.check(&table).await;
 }
