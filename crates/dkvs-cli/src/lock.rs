@@ -1,7 +1,7 @@
 //! `lock`: runs a program while holding a lock, and releases the lock when the program and its descendants have ended.
 //!
-//! Like `flock`, this command keeps its lock while its shell job is suspended. But the lock is a lease, so some process
-//! must keep renewing it, while the shell needs a process that stops with the job. So there are two processes:
+//! Like `flock`, this command keeps its lock while its shell job is suspended. But the lock is a lease, so one process
+//! must keep running to renew it. The shell needs another process that stops with the job:
 //!
 //! ```text
 //!   shell ──> front ──> holder ──> program       all but the holder are in the job's process group

@@ -1,14 +1,14 @@
 //! The keys of the cluster, and where a database stores them.
 //!
-//! Users name a keyspace by its [number](crate::numbering). The databases differ in a few questions, and [`Keyspace`]
-//! answers them:
+//! Users name a keyspace by its [number](crate::numbering). A [`Keyspace`] is one of three kinds: quorum keys, one
+//! register for each key, or a *bundle*, one register that holds all keys. The kinds differ as follows:
 //!
 //! | question | quorum keys | registers | a bundle |
 //! |---|---|---|---|
 //! | Which register holds these keys? | none | the key's own, if it is one key | the bundle |
 //! | Who runs a single command? | the owners | the owners | the front end, in a transaction |
 //! | What does an outage do? | fails the command | fails the command | closes the connection |
-//! | Does a front end learn of the others' writes? | no | no | yes, by following it |
+//! | Does a front end learn of the others' writes? | no | no | yes, by watching the bundle |
 
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ impl RegisterName {
         Self { db, key: Bytes::new() }
     }
 
-    /// The keys of its database.
+    /// The keyspace that this name belongs to.
     pub fn keyspace(&self) -> Keyspace {
         Keyspace::stored(self.db)
     }

@@ -1,4 +1,4 @@
-//! Authorization of a credential that is limited to some databases: the keys that each path reaches.
+//! Authorizes a credential that is limited to some databases, by mapping each URL path to the keyspace that it reaches.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use tokio::time::timeout;
 use crate::answer::failed;
 use crate::request::rest_of;
 
-/// How long a request waits for the cluster's present numbering.
+/// How long a request waits for the cluster's current numbering, which says what the databases 0 to 15 hold.
 const REFRESH_MAX: Duration = Duration::from_millis(500);
 
 /// Checks that a path stays within the limit, or returns the refusal to send.
 pub(crate) async fn confine(limit: DatabaseLimit, client: &Client, path: &str) -> Result<(), Box<Response>> {
-    // What the numbers above 15 allow holds in every numbering.
+    // Database numbers above 15 mean the same in every numbering, so a path that they allow needs no refresh.
     if check(limit, Numbering::Undecided, path).is_ok() {
         return Ok(());
     }
@@ -28,11 +28,11 @@ pub(crate) async fn confine(limit: DatabaseLimit, client: &Client, path: &str) -
     checked.map_err(|reason| Box::new(failed(StatusCode::FORBIDDEN, "forbidden", &reason)))
 }
 
-/// A path that is not listed here is refused.
+/// Checks a path under the given numbering. A path that is not listed here is refused.
 fn check(limit: DatabaseLimit, numbering: Numbering, path: &str) -> Result<(), String> {
     let mut segments = rest_of(path, "/").unwrap_or_default().split('/');
     let keyspace = match (segments.next().unwrap_or_default(), segments.next()) {
-        // The overview of the databases leaves out the others by itself.
+        // The handler of `/browse` itself hides the databases outside the limit.
         ("ring" | "browse", None) => return Ok(()),
         ("keys" | "items" | "counters" | "sets" | "hashes", _) | ("browse", Some("keys" | "items")) => {
             Some(Keyspace::Quorum)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use dkvs_storage::{DataDirError, StoreError};
 
-/// Why a data directory was not migrated. It has lost no data, and the migration may be tried again.
+/// Why a data directory was not migrated. The directory has lost no data, and the migration may be tried again.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
     /// The directory is refused, or one of its own files cannot be written.
@@ -16,7 +16,7 @@ pub enum MigrationError {
     #[error(transparent)]
     Store(#[from] StoreError),
 
-    /// No release has written the directory's format.
+    /// The directory's format number is lower than that of any release.
     #[error(
         "data directory {} has format {found} (see its file FORMAT), which is too old for this dkvs-server: \
          the oldest format it can read is {known}. Start with an empty directory, and the other servers fill it",
@@ -40,7 +40,8 @@ pub enum MigrationError {
         error: CopyError,
     },
 
-    /// The present format would hide a key. The directory has format 4.
+    /// A key begins with the prefix that marks items, so the current format would hide it. The directory is left in
+    /// format 4.
     #[error(
         "cannot start on {}: the key {key:?} begins with the 16 bytes that now mark an item. Start release 0.2.0 \
          again, move the value to another key, delete this one, and wait until its tombstone is collected",

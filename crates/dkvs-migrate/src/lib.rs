@@ -21,9 +21,9 @@
 //!
 //! - Each step has one commit point. Before it, the earlier release can still open the directory, and the next start
 //!   begins again. After it, the next start finishes the step.
-//! - A directory gets the present format only after its store has opened.
+//! - A directory gets the current format only after its store has opened.
 //!
-//! A directory of the present format may still have a manifest without the trees of pages, or a checkpoint of Merkle
+//! A directory of the current format may still have a manifest without the trees of pages, or a checkpoint of Merkle
 //! leaves without deltas. So `dkvs-storage` and `dkvs-replica` read those themselves.
 
 mod error;
@@ -56,7 +56,7 @@ const FORMAT_FIRST: u32 = 1;
 /// The format that has the same files as today's, but reserves no key prefix for items.
 const FORMAT_BEFORE_ITEMS: u32 = 4;
 
-/// Opens the directory of the server `owner` and its store, and gives them the present format. Blocks.
+/// Opens the directory of the server `owner` and its store, and gives them the current format. Blocks.
 ///
 /// It is for a directory that [`DataDir::open`] has refused as too old. `db0` is what Redis database 0 was under the
 /// earlier release. A lone server stores no view that would tell.

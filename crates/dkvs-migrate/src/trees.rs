@@ -57,7 +57,7 @@ pub(crate) fn remove_old(dir: &Path) -> Result<(), StoreError> {
     if trees.exists() {
         // The old trees are removed only once the new manifest is readable and durable.
         check_manifest(dir)?;
-        // The removal must be durable too, because no start looks for them in a directory of the present format.
+        // The removal must be durable too, because no start looks for them in a directory of the current format.
         let removed = sync_dir(dir).and_then(|()| remove_dir(&trees)).and_then(|()| sync_dir(dir));
         removed.map_err(|e| StoreError::io("remove", trees, e))?;
     }

@@ -9,9 +9,10 @@
 //!          the value
 //!          u32 CRC-32 of the body
 //! ```
-//! The *changes* are the last commands with their replies, kept to answer retries, and the *timekeeper* is the server
-//! whose clock has set the expiry. The ballot's `step` is the sequence number of its proposal. Integers are big-endian.
-//! The head has a checksum of its own, so listings and anti-entropy need not read long values.
+//! The *changes* are the last commands with their replies, kept to answer retries. A change is *forgotten* if it was
+//! dropped before its client acknowledged it. The *timekeeper* is the server whose clock has set the expiry. The
+//! ballot's `step` is the sequence number of its proposal. Integers are big-endian. The head has a checksum of its own,
+//! so listings and anti-entropy need not read long values.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -101,7 +102,8 @@ impl Accepted {
         Self::encode(ballot, state, state.value.as_ref().map_or(0, flags))
     }
 
-    /// The placeholder for a state that was lost to corruption. The caller chooses the meaning of `ballot`.
+    /// The placeholder for a state that was lost to corruption. It has no real ballot, so the caller may store its own
+    /// data in `ballot`.
     #[must_use]
     pub fn damaged(ballot: Ballot) -> Self {
         Self::encode(ballot, &State::default(), IS_CORRUPT)

@@ -29,7 +29,7 @@ pub struct Config {
     /// The certificate. Without one, connections are not encrypted.
     pub tls: Option<Tls>,
     /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`. `None` allows only `FLUSHDB` of a bundle, and
-    /// only in the present numbering.
+    /// only in `Numbering::Bundles`.
     pub flush: Option<bool>,
     /// The numbering that the data of the front end's own server has. It counts only until the servers have met.
     pub numbering: Numbering,

@@ -34,11 +34,11 @@ pub enum Reply {
     NullArray,
     /// A list.
     Array(#[serde(with = "nested")] Vec<Reply>),
-    /// Pairs. A flat array of keys and values in version 2.
+    /// A map. It is a flat array of keys and values in version 2.
     Map(#[serde(with = "nested")] Vec<(Reply, Reply)>),
     /// An unordered list. An array in version 2.
     Set(#[serde(with = "nested")] Vec<Reply>),
-    /// A list of pairs. It is flat in version 2.
+    /// An array of two-element arrays. It is one flat array in version 2.
     Pairs(#[serde(with = "nested")] Vec<(Reply, Reply)>),
     /// A floating-point number. A bulk string in version 2.
     Double(f64),
@@ -48,9 +48,9 @@ pub enum Reply {
     Boolean(bool),
     /// A message that answers no request. An array in version 2.
     Push(#[serde(with = "nested")] Vec<Reply>),
-    /// A list, a set or pairs with many elements.
+    /// A list, a set or pairs whose many elements share one buffer.
     Packed(Box<Packed>),
-    /// A map. In version 2 it is a list of pairs.
+    /// A map, as `XREAD` returns it. It is an array of two-element arrays in version 2.
     NestedMap(#[serde(with = "nested")] Vec<(Reply, Reply)>),
 }
 

@@ -64,7 +64,7 @@ impl EngineBuilder {
     }
 }
 
-/// Fails unless the store in `dir` has an intact manifest of the present format.
+/// Fails unless the store in `dir` has an intact manifest of the current format.
 pub fn check_manifest(dir: &Path) -> Result<(), StoreError> {
     Manifest::read(&Dir::os(dir)).map(drop)
 }

@@ -1,5 +1,5 @@
-//! The requests of bulk operations. These may run for hours while servers restart, so a request is retried for some
-//! seconds before it fails.
+//! Sends the requests of bulk operations. An operation may run for hours while servers restart, so a request is retried
+//! for some seconds before it fails.
 
 mod clock;
 mod listing;
@@ -51,8 +51,8 @@ impl Cluster {
         Self { client, durability, clock }
     }
 
-    /// Retries a request while too few servers answer. The time counts from the first failure, because a full pipe may
-    /// block this thread for any time while a request is in flight.
+    /// Retries a request while too few servers answer. The time counts from the first failure, because a full output
+    /// pipe may block this thread for any time while a request is in flight.
     pub async fn retry<T, E: Into<Error>, F>(&self, request: impl Fn() -> F) -> Result<T, Error>
     where
         F: IntoFuture<Output = Result<T, E>>,
@@ -92,7 +92,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The cluster's numbering. Fails unless the servers meet soon, which decides it.
+    /// Returns the numbering, which says what the databases 0 to 15 hold. The servers of a new cluster decide it once
+    /// they have all reached each other. Fails if that does not happen soon.
     pub(crate) async fn decided_numbering(&self) -> Result<Numbering, Error> {
         self.require_bundles().await.map_err(Error::of_registers)?;
         Ok(self.client.numbering())

@@ -9,7 +9,8 @@ use crate::cluster::values_len;
 use crate::error::Error;
 use crate::format::line::{self, Unwritten};
 
-/// The line of a longer value is passed on in pieces of this length, so that it is never in memory as a whole.
+/// If a key's values exceed this length, its line is cut into pieces of this length, so that the line is never in
+/// memory as a whole.
 const PIECE_LEN: usize = 256 << 10;
 
 /// The lines of one or more keys, or one line of a large collection, or a piece of a long line.
@@ -32,7 +33,7 @@ pub(super) struct KeyLine<'a> {
 struct Cutter<'a> {
     piece: Vec<u8>,
     take: &'a mut dyn FnMut(Vec<u8>) -> Result<(), Error>,
-    /// The error of `take`, which an `io::Error` cannot carry.
+    /// The result of the last call of `take`. It is kept here because `write` can return only an `io::Error`.
     taken: Result<(), Error>,
 }
 

@@ -11,10 +11,10 @@ use crate::error::{Error, REFUSED_SHOWN, is_refusal};
 use crate::format::{Name, name_json};
 use crate::terminal::{Progress, counted, escaped, grouped, wrapped};
 
-/// Examples for each kind of change.
+/// Each kind of change shows at most this many names as examples.
 const NAMES_MAX: usize = 3;
 
-/// Columns for a name, its escapes included.
+/// A key is cut to this many characters, its escapes included.
 const NAME_LEN_MAX: usize = 40;
 
 #[derive(Clone, Default)]
@@ -23,7 +23,9 @@ pub struct Tally {
     replaced: Group,
     deleted: Group,
     same: u64,
+    /// The number of keys that need no change because they have expired or were deleted meanwhile.
     pub(super) gone: u64,
+    /// The number of keys that keep a value which another client wrote during the restore.
     kept: u64,
     refused: u64,
 }
@@ -35,7 +37,7 @@ struct Group {
     keys: u64,
     /// The number of registers, including the keys of bundles.
     registers: u64,
-    /// The number of keys of bundles. Text for people does not call them registers.
+    /// The number of keys of bundles. The JSON report counts them as registers, but the text report does not.
     bundled: u64,
     names: Vec<Name>,
 }

@@ -1,6 +1,6 @@
-//! Prefetch hints for bundles. After a page miss, an attempt tells an owner which
-//! keys and commands it has, and the owner also sends the pages that those need. Without hints, each level of each tree
-//! would cost a page miss, and so another attempt.
+//! Prefetch hints for bundles. A front end that lacks a page must fetch it and attempt its transaction again. The
+//! request names the transaction's keys and commands, and the owner also sends the pages that those need. Without
+//! hints, each level of each tree would cost a page miss, and so another attempt.
 
 use std::collections::VecDeque;
 
@@ -34,7 +34,7 @@ enum PrefetchItem {
     Due(WallMs),
     /// The entries of a key.
     Key(Word),
-    /// The paths of a command in a key's tree.
+    /// The pages on the paths that a command follows in a key's tree.
     Command(Word, Command),
 }
 
@@ -75,8 +75,8 @@ impl BundlePrefetch {
     }
 }
 
-/// Asks for the pages of a bundle that are younger than a `known` root. A page's age comes from the clock of the
-/// machine that made it, so some may be left out.
+/// Asks for the pages of a bundle that were made after the `known` root. A page's time comes from the clock of the
+/// machine that made it, so clock skew may leave some out.
 #[must_use]
 pub fn younger_pages(snapshot: &Value, root: PageId, known: PageId) -> Miss {
     let mut prefetch = BundlePrefetch::default();

@@ -1,5 +1,5 @@
 //! Runs commands in a server, and gives each collection the form that fits its size: *flat*, as a single value, or a
-//! B-tree of pages.
+//! B-tree of pages. For a tree, the register holds only a *descriptor*, which names the root.
 //!
 //! An `HSET` in a large hash takes this path:
 //! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
@@ -58,8 +58,8 @@ impl<'a> Runner<'a> {
         Self::new(source, PageLimits::default(), PageIds::default(), None)
     }
 
-    /// Runs a command that changes nothing. A reply with more than 2 MiB of elements, or 8 MiB of a string, is left to
-    /// the client.
+    /// Runs a command that changes nothing. A reply with more than 2 MiB of elements, or 8 MiB of a string, becomes an
+    /// error, and the client then reads the pages itself.
     pub fn read(&self, command: &Command, slot: &mut Slot) -> Reply {
         let reply = self.pager.guard(slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&self.pager)));
         // A front end expects a short reply to `HGET` and similar commands, and has reserved no memory for a long one.
@@ -71,7 +71,7 @@ impl<'a> Runner<'a> {
         if is_long_element { Reply::Error(CommandError::ReplyTooLong) } else { reply }
     }
 
-    /// Runs a change. If that stores a descriptor, the caller must have its whole tree.
+    /// Runs a change. If the command stores a descriptor, the caller must have all pages of that descriptor's tree.
     pub fn change(&self, command: &Command, slot: &mut Slot) -> Reply {
         let pager = &self.pager;
         let others_len = pager.made_len.get();
@@ -115,7 +115,8 @@ impl<'a> Runner<'a> {
         self.pager.is_full()
     }
 
-    /// Ends a proposal whose last command has left `value`, and counts its garbage there. `None` if it has no pages.
+    /// Returns the proposal's new pages, and updates the garbage count in `value`, the register's value after the last
+    /// command. Returns `None` if `value` is flat.
     pub fn finish(self, value: &mut Value) -> Option<Delta> {
         let mut descriptor = Descriptor::of(value)?;
         // A later command may have replaced the pages of an earlier one.

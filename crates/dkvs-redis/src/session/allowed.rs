@@ -15,7 +15,7 @@ use crate::commands::spec::{Execution, Handler, Spec};
 use crate::keyspace::databases;
 use crate::keyspace::old_use::EVENT_PREFIXES;
 
-/// A credential's limit, in the cluster's present numbering.
+/// A credential's limit, in the cluster's current numbering.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Allowed {
     pub(super) limit: DatabaseLimit,

@@ -1,4 +1,4 @@
-//! Decides changes of many registers together, as a run: for a restore, `FLUSHDB`, expiry and tombstone GC.
+//! Decides a *run*, a batch of changes to many registers. Restores, `FLUSHDB`, expiry and tombstone GC use runs.
 //!
 //! Each register still gets its own attempt of a [`Proposer`], with the usual votes. But a phase is one message to each
 //! owner, which works through it as a [run](dkvs_replica::Replica::visit_run), and no register needs a task.
@@ -142,7 +142,8 @@ impl Registers {
         in_run.into_iter().map(settled).collect()
     }
 
-    /// Whether a value needs no pages, and no further checks.
+    /// Whether a run may write this value: it needs no pages, and `above`, which the new version must exceed, is not
+    /// too far ahead of this server's clock.
     fn fits_run(&self, value: &Value, above: u64) -> bool {
         let len_max = match value.kind {
             Kind::STRING => VALUE_LEN_MAX,
@@ -218,7 +219,8 @@ impl<'a> RunProposer<'a> {
         ended
     }
 
-    /// Chooses the registers of the run, and promises their rounds. Returns the commit of those promises.
+    /// Chooses the registers of the run, and promises their rounds. Also returns the number of the disk commit that
+    /// stores those promises.
     fn promise_here(&self, names: &'a [Bytes]) -> (Vec<Candidate<'a>>, u64) {
         let registers = self.registers;
         let may_propose = registers.check().is_ok() && registers.confirmed_time().is_some();
@@ -234,8 +236,8 @@ impl<'a> RunProposer<'a> {
         (candidates, rounds.into_values().flatten().map(|(_, commit)| commit).max().unwrap_or(0))
     }
 
-    /// This server's round in a *group*, the registers that have the same owners, and the commit of its promise. `None`
-    /// if it should not propose there now.
+    /// Promises this server's round in a *group*, the registers that have the same owners. Returns the round and its
+    /// disk commit, or `None` if this server should not propose there now.
     fn promise_round(&self, group: &Group) -> Option<(Round, u64)> {
         let registers = self.registers;
         let peers = &registers.owners.peers;
@@ -279,7 +281,8 @@ impl<'a> RunProposer<'a> {
         proposed.into_inner()
     }
 
-    /// Runs the first phase of the attempt for a cached register, and accepts the resulting proposal locally.
+    /// Runs the first phase of the attempt and accepts the resulting proposal locally. `visit_run` must have loaded the
+    /// register into the cache.
     fn accept_here<'c, 'v>(
         &self,
         candidate: &'c Candidate<'c>,
@@ -300,8 +303,8 @@ impl<'a> RunProposer<'a> {
         let own = Promise { ballot, state: own.held, floor: own.floor };
         let next = |proposer: &mut Proposer<'_, Accepted>| proposer.next(&mut registers.rounds.borrow_mut());
 
-        // `true` marks the proposer as cut off, which keeps it from skipping the first phase. The other owners have
-        // been asked for their promises already.
+        // The other owners have been asked for their promises already, so the proposer must not skip the first phase.
+        // Passing `true` for `is_cut_off` ensures that.
         let mut proposer = Proposer::new(group, round, Some(own.clone()), true);
         next(&mut proposer);
         proposer.promised(registers.owners.peers.me, own);

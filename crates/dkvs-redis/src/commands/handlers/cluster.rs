@@ -1,8 +1,9 @@
 //! `CLUSTER`: failover for clients that know only Redis Cluster.
 //!
-//! The cluster appears as one shard with all slots. Its master is the [writer](dkvs_transaction::Transactions::other_writer) of
-//! database 0, and the other front ends that take clients are replicas. Nothing is stored, and no server redirects: each runs
-//! every command. So front ends that disagree about the master for a moment cost only speed.
+//! The cluster appears as one shard with all slots. Its master is the
+//! [writer](dkvs_transaction::Transactions::other_writer) of database 0, the front end to which the others forward
+//! their transactions. The other front ends that take clients are replicas. Nothing is stored, and no server redirects:
+//! each runs every command. So front ends that disagree about the master for a moment cost only speed.
 
 use std::fmt::Write;
 

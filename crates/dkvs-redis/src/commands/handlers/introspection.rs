@@ -22,7 +22,7 @@ pub(crate) fn count(all: &'static [Spec], _: &[Bytes]) -> Answer {
     Ok(Reply::count(all.len()))
 }
 
-/// `COMMAND LIST [FILTERBY (PATTERN pattern | MODULE name)]`: with the subcommands. No command is from a module.
+/// `COMMAND LIST [FILTERBY (PATTERN pattern | MODULE name)]` includes subcommands. DKVS has no modules.
 pub(crate) fn list(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
     let pattern = match &arguments[2..] {
         [] => Some(Bytes::from_static(b"*")),
@@ -149,7 +149,8 @@ fn document(all: &'static [Spec], spec: &'static Spec) -> (Reply, Reply) {
     (Reply::text(spec.name), Reply::Map(fields))
 }
 
-/// Splits a usage at the spaces outside brackets. Each argument comes with whether it is optional.
+/// Splits a usage text, such as `key [COUNT n]`, at the spaces outside brackets. Yields each argument and whether it is
+/// optional.
 fn split(arguments: &'static str) -> impl Iterator<Item = (&'static str, bool)> {
     let mut rest = arguments;
     iter::from_fn(move || {

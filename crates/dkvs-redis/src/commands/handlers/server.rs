@@ -71,8 +71,8 @@ pub(crate) fn function_list(_: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::Array(Vec::new()))
 }
 
-/// `MODULE LIST`, `LATENCY LATEST` and `LATENCY HISTORY event`: there are no modules, and the parameter
-/// `latency-monitor-threshold` says that times are not recorded.
+/// `MODULE LIST`, `LATENCY LATEST` and `LATENCY HISTORY event`: DKVS has no modules and records no latency events.
+/// `CONFIG GET` accordingly reports `latency-monitor-threshold` as 0.
 pub(crate) fn nothing(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Array(Vec::new()))
 }
