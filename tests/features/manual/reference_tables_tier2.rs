@@ -165,12 +165,12 @@ async fn each_command_runs_where_the_table_says() {
         for name in names(row[1]).into_iter().filter(|name| !TRANSACTIONS.contains(name)) {
             let request =
                 example(name).map(|request| request.replace("@script", SCRIPT).replace("@sha", &sha));
-            for (db, claim) in [BUNDLE, QUORUM_KEYS, REGISTERS].into_iter().zip(&row[2..]) {
+            for (db, claim) in [(BUNDLE, "yes"), (QUORUM_KEYS, row[2]), (REGISTERS, row[3])] {
                 let found = match &request {
                     Some(request) => cell_of(&mut client, db, name, request).await,
                     None => "yes",
                 };
-                if found != *claim {
+                if found != claim {
                     wrong.push(format!("{name} in database {db}: {found}, but the page says {claim}"));
                 }
             }

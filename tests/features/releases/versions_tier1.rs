@@ -42,11 +42,11 @@ fn clients_packages_and_the_manual_have_the_version_of_the_crates() {
 
 #[test]
 fn a_new_data_format_or_protocol_has_a_new_version() {
-    let page = read("docs/reference/support.md");
+    let page = read("docs/internals/formats.md");
     let rows = Vec::from_iter(page.lines().filter(|line| line.starts_with(&format!("| {VERSION} |"))));
     let start = format!("| {VERSION} | {} | {} | all |", dkvs_storage::FORMAT_VERSION, dkvs_proto::PROTOCOL);
     assert!(
         rows.len() == 1 && rows[0].starts_with(&start),
-        "raise the version, and add its row to support.md; a released row never changes: {rows:?}"
+        "raise the version, and add its row to formats.md; a released row never changes: {rows:?}"
     );
 }
