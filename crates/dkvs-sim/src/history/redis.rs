@@ -113,6 +113,13 @@ pub enum Outcome {
     Malformed(String),
 }
 
+impl Outcome {
+    /// Whether a new connection was refused, because long steps of clients that have left are still to run.
+    pub(crate) fn is_busy(&self) -> bool {
+        matches!(self, Self::NothingDone(error) if error.starts_with("BUSY"))
+    }
+}
+
 /// What a reply tells.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {

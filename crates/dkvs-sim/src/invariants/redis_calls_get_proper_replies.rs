@@ -2,12 +2,13 @@
 //! faults, no call fails.
 //!
 //! Excused are the failures that `register_calls_succeed_after_healing` excuses, and the refusals of a small bundle.
+//! So is a connection that gets `BUSY` after a client has given up, if the servers work off that backlog in the end.
 
 use super::Findings;
 use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::history::SETTLE;
-use crate::history::redis::Outcome;
+use crate::history::redis::{Call, Outcome};
 use crate::trace::micros;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
@@ -21,7 +22,9 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     });
     let was_ahead = cluster_time::was_far_ahead(history);
     for call in &registers.redis {
-        let may_fail = call.called < settled || registers.stuck.contains(&call.name.register());
+        let may_fail = call.called < settled
+            || registers.stuck.contains(&call.name.register())
+            || has_met_backlog(call, &registers.redis);
         let is_proper = match call.outcome {
             Outcome::Done(_) | Outcome::Aborted => true,
             Outcome::NothingDone(_) => may_fail || registers.has_small_bundle && call.has_found_bundle_full(),
@@ -30,4 +33,12 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
         };
         findings.claim(is_proper, || format!("healed at {:?}: {call:?}", history.healed));
     }
+}
+
+fn has_met_backlog(call: &Call, all: &[Call]) -> bool {
+    let (earlier, later) = all.split_at(call.number);
+    matches!(call.outcome, Outcome::NothingDone(_))
+        && all.iter().any(|other| other.connection == call.connection && other.outcome.is_busy())
+        && earlier.iter().any(|other| matches!(other.outcome, Outcome::Unknown(_)))
+        && later.last().is_some_and(|last| matches!(last.outcome, Outcome::Done(_)))
 }

@@ -51,6 +51,9 @@ const READS_UNTIL_CACHED: usize = 4;
 /// Attempts to read all keys in the end.
 const LAST_READS: usize = 3;
 
+/// So many of them do not count if they get `BUSY`, because a backlog of long steps may take a minute.
+const BUSY_READS_MAX: usize = 200;
+
 struct Worker {
     shared: Arc<Shared>,
     random: StdRng,
@@ -167,13 +170,18 @@ impl Worker {
         let read = |key| self.plain_read(key);
         let bank = self.shared.plan.redis.bank().map(|bundle| (bundle.clone(), KeyUse::Bank));
         let orders: Vec<_> = self.shared.plan.redis.keys.iter().chain(&bank).map(read).collect();
-        for _ in 0..LAST_READS {
+        let mut failed_count = 0;
+        for attempt in 0.. {
             self.connection = None;
             let outcomes = self.call(&orders).await;
             if outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done(_))).count() == orders.len() {
                 return;
             }
+            failed_count += usize::from(attempt >= BUSY_READS_MAX || !outcomes.iter().any(Outcome::is_busy));
             sleep(LOOK_PAUSE).await;
+            if failed_count == LAST_READS {
+                return;
+            }
         }
     }
 
