@@ -169,10 +169,10 @@ const WRITES: &str = "\
     xclaim xdel xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid \
     xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore \
     zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore \
-    pfadd pfmerge";
+    pfadd pfmerge geoadd georadius georadiusbymember geosearchstore";
 
 /// Commands that need the role `admin` on quorum keys.
-const FOR_ADMINS: [&str; 16] = [
+const FOR_ADMINS: [&str; 17] = [
     "client|kill",
     "client|no-evict",
     "config|get",
@@ -186,15 +186,16 @@ const FOR_ADMINS: [&str; 16] = [
     "latency|latest",
     "latency|reset",
     "module|list",
+    "monitor",
     "slowlog|get",
     "slowlog|len",
     "slowlog|reset",
 ];
 
 /// Commands that do nothing without a subcommand.
-const CONTAINERS: [&str; 14] = [
-    "acl", "client", "config", "function", "latency", "memory", "module", "object", "pubsub", "script",
-    "sentinel", "slowlog", "xgroup", "xinfo",
+const CONTAINERS: [&str; 15] = [
+    "acl", "client", "cluster", "config", "function", "latency", "memory", "module", "object", "pubsub",
+    "script", "sentinel", "slowlog", "xgroup", "xinfo",
 ];
 
 /// The names of all commands that do something, and the fewest arguments that they take.

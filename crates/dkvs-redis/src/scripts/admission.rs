@@ -11,7 +11,7 @@ use crate::commands::spec::Spec;
 
 /// Commands that Redis runs in scripts but DKVS does not, because they need more than a working copy. The same holds
 /// for the `HELP` of any command.
-const ONLY_IN_SCRIPTS_OF_REDIS: [&str; 5] = ["cluster", "command", "info", "pubsub", "slowlog"];
+const ONLY_IN_SCRIPTS_OF_REDIS: [&str; 6] = ["cluster", "command", "info", "pubsub", "readonly", "slowlog"];
 
 impl Invocation {
     /// Finds a command in the table, and checks that this script may call it.
