@@ -8,7 +8,7 @@
 name: dkvs
 
 x-image: &image
-  image: dkvs:0.6.0
+  image: dkvs:0.7.0
   pull_policy: never
   read_only: true
   cap_drop: [ALL]

@@ -18,7 +18,7 @@
 
 /// The newest protocol that this release speaks. Adding a message that older servers do not know raises this number.
 /// Such a message is not sent until [the view](message::view::ViewReport::protocol) has reached it.
-pub const PROTOCOL: u16 = dkvs_core::membership::features::REVOCATIONS_PROTOCOL;
+pub const PROTOCOL: u16 = dkvs_core::membership::features::CHANNEL_SCOPES_PROTOCOL;
 
 pub mod limits;
 

@@ -41,6 +41,15 @@ pub const NUMBERING_PROTOCOL: u16 = 19;
 /// The protocol in which a bundle may have a log.
 pub const BUNDLE_LOG_PROTOCOL: u16 = 19;
 
+/// The protocol in which the channels of limited credentials are kept apart.
+pub const CHANNEL_SCOPES_PROTOCOL: u16 = 20;
+
+/// The protocol in which front ends share their scripts.
+pub const SHARED_SCRIPTS_PROTOCOL: u16 = 20;
+
+/// The protocol in which an administrator can list and add revoked names.
+pub const REVOKED_NAMES_PROTOCOL: u16 = 20;
+
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;
