@@ -12,7 +12,7 @@ use dkvs_proto::message::register::{Action, Order, Outcome, Propose, batch_id};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::shared::{Destination, ProposerAnswer, WaitingChange};
+use super::shared::{Destination, Patience, ProposerAnswer, WaitingChange};
 use crate::driver::Driver;
 use crate::error::QuorumKind;
 use crate::lock;
@@ -91,7 +91,7 @@ impl Driver {
 
     pub(super) async fn send_commands(
         &self,
-        Destination { snapshot, owner, timeout, was_late }: &Destination,
+        Destination { snapshot, owner, timeout, patience }: &Destination,
         passed_over: &[ServerIndex],
         commands: Vec<Order>,
         deadline: Instant,
@@ -102,9 +102,13 @@ impl Driver {
         // The request's lease, the time within which the server must start it, equals the limit on silence. So that
         // limit must also cover the request's travel time and a Paxos prepare.
         let silence = self.silence(*timeout);
-        let leeway = if *was_late { silence } else { (snapshot.distances.of(*owner) * 2).min(silence) };
+        let silence = match patience {
+            Patience::Usual => Some(silence + (snapshot.distances.of(*owner) * 2).min(silence)),
+            Patience::Doubled => Some(silence * 2),
+            Patience::UntilDeadline => None,
+        };
         let options = CallOptions {
-            silence: Some(silence + leeway),
+            silence,
             passed_on: commands.iter().any(|command| command.action.is_first_copy()),
             ..CallOptions::until(deadline)
         };

@@ -3,6 +3,7 @@
 //! ```text
 //!   FAILURE                                     REACTION
 //!   the owner is silent, or cannot propose      ask the next one, and name the first, so that it does not redirect
+//!   all owners were silent                      a front end waits for one of them, by preference its own server
 //!   the owner knows that an earlier one is up   go there
 //!   a long step holds the register              ask the same owner again
 //!   the command may have been proposed          go on, and mark it as repeated
@@ -27,7 +28,7 @@ use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::register::{Action, NO_SPACE_REPLY, Order, Outcome};
 use tokio::time::{Instant, sleep_until};
 
-use super::shared::{Destination, ProposerAnswer, ProposerHint};
+use super::shared::{Destination, Patience, ProposerAnswer, ProposerHint};
 use super::{Decided, RegisterDriver, nonsense};
 use crate::driver::silent;
 use crate::error::{Error, ErrorKind, OwnerReport, QuorumKind};
@@ -71,8 +72,7 @@ struct Submission<'a> {
     hint: Option<ProposerHint>,
     /// Whether the next attempt may share its message.
     is_batched: bool,
-    /// Whether an attempt has reached its proposer only after its lease had ended.
-    was_late: bool,
+    patience: Patience,
     route: Route,
 }
 
@@ -114,7 +114,8 @@ impl RegisterDriver {
         let snapshot = self.driver.with_registers(self.driver.allow_for_start(attempts.deadline)).await;
         attempts.set_extension(self.driver.extension(start, self.timeout));
         let route = self.route(snapshot.map_err(|error| attempts.unless_done(error))?, hint);
-        let mut submission = Submission { register: self, action, hint, is_batched, was_late: false, route };
+        let mut submission =
+            Submission { register: self, action, hint, is_batched, patience: Patience::Usual, route };
         self.driver.fail_over(&mut submission, &mut attempts).await
     }
 
@@ -158,6 +159,9 @@ impl Operation for Submission<'_> {
         // An attempt with very little time could only turn "nothing done" into "unknown".
         let is_clean_retry = !attempts.maybe_done && !attempts.reports.is_empty();
         let reserve = if is_clean_retry { self.register.timeout / LAST_SHARE } else { Duration::ZERO };
+        if self.patience == Patience::UntilDeadline || Instant::now() + reserve >= attempts.deadline {
+            self.allow_for_busy_owners(attempts);
+        }
         while Instant::now() + reserve < attempts.deadline {
             if let Some(owner) = self.route.next.take().or_else(|| self.best_owner()) {
                 return Some(owner);
@@ -168,6 +172,7 @@ impl Operation for Submission<'_> {
             }
             pause(ROUND_PAUSE, attempts).await;
             self.route = self.register.route(self.register.driver.snapshot(), None);
+            self.allow_for_busy_owners(attempts);
         }
         None
     }
@@ -176,7 +181,7 @@ impl Operation for Submission<'_> {
         let RegisterDriver { driver, name, timeout, .. } = self.register;
         let Route { snapshot, passed_over, .. } = &self.route;
         let to =
-            || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };
+            || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, patience: self.patience };
         let mut command = Order { name: name.clone(), action: self.action.clone() };
         if let Action::Commit { has_your_time, .. } | Action::CommitFor { has_your_time, .. } =
             &mut command.action
@@ -222,6 +227,30 @@ impl Submission<'_> {
         likely_proposer(snapshot, snapshot.ring.group(partition_of(&self.register.name)), passed_over)
     }
 
+    /// Has a front end wait for one owner, if all that it has asked were silent. A server of its own process cannot be
+    /// dead, so it is given all the time that it needs to decide the command, or to report a missed quorum.
+    fn allow_for_busy_owners(&mut self, attempts: &mut Attempts) {
+        let are_all_silent = attempts.reports.iter().all(|(_, report)| *report == OwnerReport::TimedOut);
+        if attempts.extension.is_none()
+            || attempts.needed.is_some()
+            || attempts.reports.is_empty()
+            || !are_all_silent
+        {
+            return;
+        }
+        self.patience = Patience::UntilDeadline;
+        let snapshot = &self.route.snapshot;
+        let owners = &snapshot.ring.group(partition_of(&self.register.name)).owners;
+        let own = self.register.driver.local_servers(snapshot).into_iter().find(|own| owners.contains(own));
+        if let Some(own) = own
+            && attempts.extend()
+        {
+            // The other owners count as passed over, or it would redirect the command to them.
+            self.route.passed_over = owners.iter().copied().filter(|owner| *owner != own).collect();
+            self.route.next = Some(own);
+        }
+    }
+
     /// Prepares the next attempt after one that has decided nothing.
     async fn undecided(
         &mut self,
@@ -254,7 +283,10 @@ impl Submission<'_> {
                 if outcome == Outcome::Interrupted {
                     self.note_maybe_done(attempts);
                 }
-                self.was_late |= outcome == Outcome::Late;
+                if outcome == Outcome::Late {
+                    self.patience = self.patience.max(Patience::Doubled);
+                }
+                attempts.extend();
                 self.report(owner, OwnerReport::TimedOut, attempts);
                 pause(RETRY_PAUSE, attempts).await;
                 self.route.next = Some(owner);

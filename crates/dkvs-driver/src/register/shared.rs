@@ -62,8 +62,18 @@ pub(super) struct Destination {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) owner: ServerIndex,
     pub(super) timeout: Duration,
-    /// Whether the command's lease has expired at a proposer before. Such a command is sent alone.
-    pub(super) was_late: bool,
+    /// A command with more than the usual patience is sent alone.
+    pub(super) patience: Patience,
+}
+
+/// How long a proposer may be silent before the client turns to another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Patience {
+    Usual,
+    /// The command's lease has expired at a proposer before.
+    Doubled,
+    /// All owners have been silent, so they may just be busy, and another failover would only add to their work.
+    UntilDeadline,
 }
 
 impl PartialEq for Destination {

@@ -87,6 +87,8 @@ pub(crate) struct Call {
     pub(super) is_on_stream: bool,
     /// When the caller gives up if the server shows no sign of life.
     pub(super) silent_at: Instant,
+    /// The silence that `silent_at` allows. `None` if the call waits until its deadline.
+    pub(super) silence: Option<Duration>,
     /// After a sign of life, this much silence still ends the call.
     pub(super) failover_after: Option<Duration>,
     /// The lease of the request on whose behalf the call is made.
@@ -161,6 +163,17 @@ impl Call {
         if self.extension.is_some() && now > self.repeat_at + late_max {
             self.extend(now);
             self.silent_at = self.deadline.min(self.silent_at + (now - self.repeat_at));
+        }
+    }
+
+    /// Counts the timeouts from the server's last frame about any call, if the deadline is extensible. A server that
+    /// answers earlier requests is busy, and will get to this one.
+    pub(super) fn allow_for_backlog(&mut self, heard_at: Instant) {
+        if self.extension.is_some() && !self.is_on_stream {
+            self.extend(heard_at);
+            let silent_at =
+                self.silence.map_or(self.deadline, |silence| self.silent_at.max(heard_at + silence));
+            self.silent_at = self.deadline.min(silent_at);
         }
     }
 

@@ -157,6 +157,7 @@ impl Peers {
             extension: question.extension,
             is_on_stream: false,
             silent_at,
+            silence: silence.map(|silence| allowed(silence, distance)),
             failover_after: if question.may_start_late {
                 question.failover_after.map(|silence| allowed(silence, distance))
             } else {
@@ -324,6 +325,7 @@ impl Peers {
         let is_another_process = peer.session != 0 && peer.session != channel.session;
         peer.session = channel.session;
         peer.unheard = None;
+        peer.heard_at = Some(now);
         peer.silence = Duration::ZERO;
         let silence_min = allowed(Duration::ZERO, peer.distance());
         for (&id, call) in &mut peer.calls {

@@ -32,7 +32,8 @@ impl CallOptions {
     }
 }
 
-/// How *signs of life* from a slow server, its acknowledgements of the request, extend a call's deadline.
+/// How *signs of life* from a slow server, its acknowledgements of the request, extend a call's deadline. So do its
+/// replies to other calls.
 ///
 /// A transmission's lease still ends with the deadline that is in force when it is sent. So no message lives longer
 /// than `step`, and no request starts after its call has timed out.

@@ -31,6 +31,8 @@ pub(super) struct Peer {
     pub(super) session: u64,
     /// When the first request was sent since the server's last frame. Any frame resets it.
     pub(super) unheard: Option<Instant>,
+    /// When the server's last frame arrived, even if its call had ended.
+    pub(super) heard_at: Option<Instant>,
     /// The age of `unheard` at the last check of the timers.
     pub(super) silence: Duration,
     pub(super) probed: Option<Instant>,
@@ -54,6 +56,7 @@ impl Peer {
         woken: &mut Woken,
     ) -> bool {
         self.unheard = None;
+        self.heard_at = Some(now);
         self.silence = Duration::ZERO;
         if matches!(said, Said::Encoded(Kind::Busy, _)) {
             self.busy_until = Some(now + BUSY_MEMORY);

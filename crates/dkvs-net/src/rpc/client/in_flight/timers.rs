@@ -56,6 +56,9 @@ impl Peers {
                     continue;
                 }
                 call.allow_for_stall(now, *retransmit_max / 2 + LATE_MAX);
+                if let Some(heard_at) = peer.heard_at {
+                    call.allow_for_backlog(heard_at);
+                }
                 if now >= call.deadline {
                     call.end(End::TimedOut(now - call.began), woken);
                 } else if now >= call.silent_at && !call.sign_of_life {
