@@ -106,6 +106,7 @@ mod monitoring {
 }
 
 mod network {
+    mod absence_tier2;
     mod addresses_tier2;
     mod frozen_tier2;
     mod lossy_tier2;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, Numbering, ServerName};
+use dkvs_driver::absence::Absences;
 use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_driver::register::PageMemory;
 use dkvs_metrics::Source;
@@ -18,6 +19,7 @@ use dkvs_replica::WallClock;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use crate::absence_thread::AbsenceThread;
 use crate::alone::alone;
 use crate::config::Config;
 use crate::front_end_thread::FrontEndThread;
@@ -86,6 +88,7 @@ struct Setup {
     redis: dkvs_redis::Config,
     /// The configuration of each thread's read cache.
     read_cache: ReadCacheConfig,
+    absences: Arc<Absences>,
 }
 
 impl Setup {
@@ -124,6 +127,7 @@ impl Setup {
     /// A client for the current thread.
     async fn client(self) -> anyhow::Result<Client> {
         let client = self.connect().await?;
+        client.driver().share_absences(self.absences);
         let first = self.servers[0].clone();
         let own = Vec::from_iter(self.servers.iter().map(|it| (it.name.clone(), reachable(it.address))));
         client.driver().share_addresses(&first.addresses, &own);
@@ -188,10 +192,16 @@ pub(crate) struct Ports {
 }
 
 /// Running front ends. Dropping this stops them.
-pub(crate) struct FrontEnds(Vec<FrontEnd>);
+pub(crate) struct FrontEnds {
+    all: Vec<FrontEnd>,
+    /// It ends after the front ends, which would otherwise take its end for a pause.
+    absence_thread: Option<AbsenceThread>,
+}
 
 struct FrontEnd {
     hint: String,
+    /// The client of its first thread.
+    client: Client,
     stop: CancellationToken,
     /// Closes when the last connection has ended.
     ended: mpsc::Receiver<()>,
@@ -250,13 +260,19 @@ impl Ports {
             other_metrics,
             redis,
             read_cache,
+            absences: Arc::default(),
         };
-        let mut front_ends = FrontEnds(Vec::new());
+        let mut front_ends = FrontEnds { all: Vec::new(), absence_thread: None };
         for (protocol, listener) in listeners {
             let front_end = FrontEnd::open(protocol, listener, threads, setup.clone()).await;
             front_ends
-                .0
+                .all
                 .push(front_end.with_context(|| format!("cannot open the {} front end", protocol.name()))?);
+        }
+        // The Redis front end comes first. Its probes reveal a cut sooner than the servers' pings.
+        if let Some(first) = front_ends.all.first() {
+            let servers = servers.iter().map(|server| server.metrics.clone()).collect();
+            front_ends.absence_thread = Some(AbsenceThread::start(first.client.clone(), servers)?);
         }
         Ok(front_ends)
     }
@@ -265,14 +281,14 @@ impl Ports {
 impl FrontEnds {
     /// One banner line per front end, saying how to reach it.
     pub(crate) fn hints(&self) -> Vec<String> {
-        self.0.iter().map(|front_end| front_end.hint.clone()).collect()
+        self.all.iter().map(|front_end| front_end.hint.clone()).collect()
     }
 }
 
 impl Drop for FrontEnds {
     /// Cancels all front ends first, so that they stop concurrently. Each one's own `drop` then waits for its end.
     fn drop(&mut self) {
-        self.0.iter().for_each(|front_end| front_end.stop.cancel());
+        self.all.iter().for_each(|front_end| front_end.stop.cancel());
     }
 }
 
@@ -295,12 +311,12 @@ impl FrontEnd {
         let (runtime, client) = clients.remove(0);
         let listener = runtime.spawn(async { tokio::net::TcpListener::from_std(listener) }).await??;
         let (running, ended) = mpsc::channel();
-        let serving = setup.serve(protocol, listener, client, clients, stop.clone());
+        let serving = setup.serve(protocol, listener, client.clone(), clients, stop.clone());
         runtime.spawn(async move {
             serving.await;
             drop(running);
         });
-        Ok(Self { hint, stop, ended, _threads: threads })
+        Ok(Self { hint, client, stop, ended, _threads: threads })
     }
 }
 

@@ -64,6 +64,8 @@ mod front_ends;
 
 mod front_end_thread;
 
+mod absence_thread;
+
 mod running;
 
 mod advice;

@@ -20,6 +20,7 @@ pub mod register;
 pub mod watch;
 
 // For the front ends and tools only.
+pub mod absence;
 pub mod front_end;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -13,9 +13,11 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
+use dkvs_driver::absence::Absences;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_net::threads::Threads;
 use dkvs_tls::{Stream, Tls};
+use futures::future::OptionFuture;
 use futures::{FutureExt, TryFutureExt};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -33,6 +35,7 @@ use crate::detached;
 use crate::exchange::{Exchanges, LentStream};
 use crate::linger::{self, Refusal};
 use crate::memory::ValueMemory;
+use crate::presence::Presence;
 use crate::progress::ConnectionActivity;
 use crate::stop::{GRACE, STOPPING, close_port, notice_ends};
 
@@ -80,6 +83,7 @@ pub(crate) struct Limits {
     pub(crate) memory: ValueMemory,
     /// Cancelled when the grace period of a shutdown ends.
     pub(crate) cutoff: CancellationToken,
+    pub(crate) absences: Arc<Absences>,
 }
 
 /// A connection's permit to use a file descriptor, either to be served or to be refused.
@@ -103,7 +107,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
     routers: Threads<Router>,
-    Limits { connections, memory, cutoff }: Limits,
+    Limits { connections, memory, cutoff, absences }: Limits,
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
@@ -118,8 +122,9 @@ pub(crate) async fn serve(
         let thread = routers.pick();
         let Ok(stream) = thread.adopt(stream) else { return };
         let stream = Watched { stream, progress: ConnectionActivity::new(memory.clone()) };
-        let serving =
-            connection(stream, caller, tls.clone(), thread.state.clone(), admission, closing.clone());
+        let presence = Presence::new(absences.clone());
+        let router = thread.state.clone();
+        let serving = connection(stream, caller, presence, tls.clone(), router, admission, closing.clone());
         let runtime = thread.runtime.clone();
         drop(tasks.spawn_on(serving.map(|()| drop(thread)), &runtime));
     };
@@ -162,6 +167,7 @@ async fn admit(connections: &Budget, refusals: &Budget) -> Admission {
 async fn connection(
     stream: Watched,
     caller: Caller,
+    presence: Presence,
     tls: Option<Tls>,
     router: Router,
     admission: Admission,
@@ -172,7 +178,7 @@ async fn connection(
     let ended = if admission.is_refused {
         Box::pin(refuse(stream, tls)).await
     } else {
-        converse(stream, caller, tls, router, &closing).await
+        converse(stream, caller, presence, tls, router, &closing).await
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "an HTTP connection failed");
@@ -204,6 +210,7 @@ async fn open(mut stream: Watched, tls: Option<&Tls>) -> io::Result<Stream<Watch
 async fn converse(
     stream: Watched,
     caller: Caller,
+    presence: Presence,
     tls: Option<&Tls>,
     router: Router,
     closing: &CancellationToken,
@@ -215,7 +222,7 @@ async fn converse(
         () = notice_ends(closing) => return Ok(()),
     };
     // The future is boxed, so that its memory is freed while an endless body is sent.
-    let rest = Box::pin(requests(&mut stream, caller, router, &progress, closing)).await;
+    let rest = Box::pin(requests(&mut stream, caller, presence, router, &progress, closing)).await;
     match rest {
         Rest::Nothing => {}
         Rest::Endless(body) => detached::send(&mut stream, body, || progress.stalled()).await?,
@@ -231,6 +238,7 @@ async fn converse(
 async fn requests(
     stream: &mut Stream<Watched>,
     caller: Caller,
+    presence: Presence,
     router: Router,
     progress: &ConnectionActivity,
     closing: &CancellationToken,
@@ -240,11 +248,15 @@ async fn requests(
     let router = TowerToHyperService::new(router);
     // `rest` is set by a response that is the last of its connection.
     let rest = Mutex::new(None);
-    let exchanges = Arc::new(Exchanges::default());
+    let exchanges = Arc::new(Exchanges::new(presence));
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(caller);
         request.extensions_mut().insert(progress.clone());
-        router.call(request.map(|body| exchanges.request(body))).map_ok(|mut response| {
+        let request = request.map(|body| exchanges.request(body));
+        let confirming = if request.method().is_safe() { None } else { exchanges.confirm_client() };
+        // The router does nothing until its future is polled.
+        let answering = router.call(request);
+        OptionFuture::from(confirming).then(|_| answering).map_ok(|mut response| {
             let mut rest = rest.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(body) = detached::detach(&mut response) {
                 *rest = Some(Rest::Endless(body));
@@ -335,7 +347,12 @@ mod tests {
     use super::*;
 
     fn limits(connections: Budget) -> Limits {
-        Limits { connections, memory: ValueMemory::new(0), cutoff: CancellationToken::new() }
+        Limits {
+            connections,
+            memory: ValueMemory::new(0),
+            cutoff: CancellationToken::new(),
+            absences: Arc::default(),
+        }
     }
 
     /// Sends a request, and returns the status line and the open connection.

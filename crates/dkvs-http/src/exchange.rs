@@ -13,14 +13,16 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use axum::http::StatusCode;
+use futures::future::BoxFuture;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::linger::Refusal;
+use crate::presence::Presence;
 
 /// The state of one connection. Only its own task uses it.
-#[derive(Default)]
 pub(crate) struct Exchanges {
+    presence: Presence,
     /// The number of requests whose responses hyper has not fully consumed.
     open: AtomicUsize,
     /// Whether some request is open, or a part of its response is still in hyper's buffer.
@@ -34,6 +36,8 @@ pub(crate) struct Tracked<B> {
     body: B,
     is_response: bool,
     exchanges: Arc<Exchanges>,
+    /// Set while the end of a request's body waits for its [client](crate::presence).
+    confirming: Option<BoxFuture<'static, ()>>,
 }
 
 /// The connection as it is lent to hyper. A shutdown only flushes it, because hyper's own `without_shutdown` would drop
@@ -44,15 +48,34 @@ pub(crate) struct LentStream<'a, S> {
 }
 
 impl Exchanges {
+    pub(crate) fn new(presence: Presence) -> Self {
+        Self {
+            presence,
+            open: AtomicUsize::new(0),
+            is_answering: AtomicBool::new(false),
+            has_unread_body: AtomicBool::new(false),
+            replacement: OnceLock::new(),
+        }
+    }
+
+    /// What a write must wait for, if its client may have gone.
+    pub(crate) fn confirm_client(self: &Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+        if !self.presence.is_doubted() {
+            return None;
+        }
+        let exchanges = self.clone();
+        Some(Box::pin(async move { exchanges.presence.confirm(!exchanges.has_unread_body()).await }))
+    }
+
     pub(crate) fn request<B: Body>(self: &Arc<Self>, body: B) -> Tracked<B> {
         self.open.fetch_add(1, Relaxed);
         self.is_answering.store(true, Relaxed);
         self.has_unread_body.store(!body.is_end_stream(), Relaxed);
-        Tracked { body, is_response: false, exchanges: self.clone() }
+        Tracked { body, is_response: false, exchanges: self.clone(), confirming: None }
     }
 
     pub(crate) fn response<B>(self: &Arc<Self>, body: B) -> Tracked<B> {
-        Tracked { body, is_response: true, exchanges: self.clone() }
+        Tracked { body, is_response: true, exchanges: self.clone(), confirming: None }
     }
 
     pub(crate) fn has_unread_body(&self) -> bool {
@@ -97,11 +120,20 @@ impl<B: Body + Unpin> Body for Tracked<B> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if frame.is_none() && !self.is_response {
-            self.exchanges.has_unread_body.store(false, Relaxed);
+        if self.confirming.is_none() {
+            let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+            if frame.is_some() || self.is_response {
+                return Poll::Ready(frame);
+            }
+            if self.exchanges.has_unread_body.swap(false, Relaxed) {
+                self.confirming = self.exchanges.confirm_client();
+            }
         }
-        Poll::Ready(frame)
+        if let Some(confirming) = &mut self.confirming {
+            ready!(confirming.as_mut().poll(cx));
+        }
+        self.confirming = None;
+        Poll::Ready(None)
     }
 
     fn is_end_stream(&self) -> bool {

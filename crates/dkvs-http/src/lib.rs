@@ -28,6 +28,8 @@ mod connections;
 
 mod exchange;
 
+mod presence;
+
 mod linger;
 
 mod progress;
@@ -236,6 +238,7 @@ pub fn serve_on(
         connections: front_end.connections.clone(),
         memory: front_end.memory.clone(),
         cutoff: front_end.cutoff.clone(),
+        absences: client.driver().absences().clone(),
     };
     let other = |(runtime, client): (Handle, Client)| {
         (

@@ -23,6 +23,7 @@ pub mod log_filter;
 pub mod memory;
 
 use std::fmt::Debug;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -171,6 +172,11 @@ pub trait Source: Debug + Send + Sync {
 
     /// Adds keys that the Redis front end has evicted from a bundle to the server's count.
     fn count_evicted(&self, _keys: u64) {}
+
+    /// The other servers that a server has not heard for this long, although it has called them.
+    fn silent_peers(&self, _silence: Duration) -> Vec<SocketAddr> {
+        Vec::new()
+    }
 
     /// Whether the server is back after an absence, and has yet to learn what it has missed.
     fn is_unsure(&self) -> bool {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs::register::BUNDLES;
 use dkvs_commands::glob;
+use dkvs_driver::absence::Absences;
 use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
@@ -77,6 +78,8 @@ pub(crate) struct FrontEnd {
     closed_by_outage: Arc<AtomicU64>,
     /// The number of closed connections whose waiting writes were dropped since the last tick.
     dropped_writes: Arc<AtomicU64>,
+    /// The same for connections that were closed during an absence.
+    late_writes: Arc<AtomicU64>,
     /// The total number of commands at the last tick. `commands_per_s` is its growth in the second before that tick.
     commands_at_tick: Arc<AtomicU64>,
     commands_per_s: Arc<AtomicU64>,
@@ -138,6 +141,7 @@ impl FrontEnd {
             started: Instant::now(),
             closed_by_outage: Arc::default(),
             dropped_writes: Arc::default(),
+            late_writes: Arc::default(),
             commands_at_tick: Arc::default(),
             commands_per_s: Arc::default(),
         }
@@ -212,6 +216,15 @@ impl FrontEnd {
         self.dropped_writes.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a connection whose writes were dropped, because its client has closed it during an absence.
+    pub(crate) fn note_late_writes(&self) {
+        self.late_writes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn absences(&self) -> &Arc<Absences> {
+        self.cluster.driver().absences()
+    }
+
     /// Checks whether the front end should drain, that is, send its clients to other servers. Returns whether all
     /// connections must close now.
     pub(crate) fn follow_drain(&self) -> bool {
@@ -258,6 +271,14 @@ impl FrontEnd {
                 connections,
                 "dropping the waiting writes of closed Redis connections, which have filled half of \
                  redis_request_bytes_max: 'dkvs-client status' tells what holds them up"
+            );
+        }
+        let connections = self.late_writes.swap(0, Ordering::Relaxed);
+        if connections > 0 {
+            tracing::warn!(
+                connections,
+                "dropping the writes of Redis clients that have closed their connections while this server was \
+                 paused or cut off"
             );
         }
     }

@@ -64,6 +64,11 @@ impl Failure {
     pub const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     /// The server stops before the command has its reply.
     pub const STOPPING: Self = Self::fixed("ERR the server is stopping");
+    /// A write is [refused](dkvs_driver::absence::Clearance::Refused) after a long absence.
+    pub const AFTER_ABSENCE: Self = Self::of(
+        FailureKind::Unavailable,
+        "TRYAGAIN nothing was done: this server was paused or cut off for seconds while the command waited",
+    );
     /// Aborts a procedure that lacks pages.
     pub const PAGE_MISS: Self = Self::of(FailureKind::PageMiss, "ERR the attempt lacked some pages");
     /// The refusal of a step with keys in several databases.

@@ -1,11 +1,13 @@
 //! Lists a server's metrics. Each mechanism updates its own on the server's thread, and any thread may read them.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use dkvs_metrics::busy_keys::BusyKeys;
 use dkvs_metrics::{KeyFigures, Metric, Requests, Source, US, Value, to_f64};
-use dkvs_net::Counters;
+use dkvs_net::{Counters, Endpoint, Silences};
 use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::health::Health;
 use dkvs_replica::{CommitTimes, Replica};
@@ -38,6 +40,7 @@ pub struct Metrics {
     /// The disk usage of the store; `None` if the data is in memory.
     disk: Option<Arc<Usage>>,
     network: Arc<Counters>,
+    silences: Silences,
     gc_watched: Arc<dkvs_metrics::Gauge>,
     pub(crate) membership: Arc<MembershipMetrics>,
 }
@@ -45,7 +48,7 @@ pub struct Metrics {
 impl Metrics {
     pub(crate) fn new(
         replica: &Replica,
-        network: Arc<Counters>,
+        endpoint: &Endpoint,
         clock: Arc<ClusterClock>,
         eviction: EvictionMetrics,
     ) -> Self {
@@ -62,7 +65,8 @@ impl Metrics {
             expired_keys: replica.expired_keys.clone(),
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
-            network,
+            network: endpoint.counters().clone(),
+            silences: endpoint.silences(),
             gc_watched: replica.in_use().gauge().clone(),
             membership: Arc::default(),
         }
@@ -149,6 +153,10 @@ impl Source for Metrics {
 
     fn requests(&self) -> Option<&Requests> {
         Some(&self.requests)
+    }
+
+    fn silent_peers(&self, silence: Duration) -> Vec<SocketAddr> {
+        self.silences.of_at_least(silence)
     }
 
     fn key_figures(&self) -> KeyFigures {

@@ -94,7 +94,7 @@ impl ServerParts {
         let metrics = self.metrics.get_or_init(|| {
             let cluster_clock = self.cluster_clock.clone();
             let eviction = EvictionMetrics::new(config.eviction.bytes_max);
-            Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock, eviction))
+            Arc::new(Metrics::new(replica, &peers.endpoint, cluster_clock, eviction))
         });
         let peers = Rc::new(peers);
         // A disk that replaces a lost one knows nothing of the writes that the old disk had yet to send to other

@@ -30,6 +30,7 @@ use rand::{Rng, SeedableRng};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::absence::Absences;
 use crate::driver::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::key_rules::check_key;
@@ -99,6 +100,7 @@ struct Inner {
     puts_locally: AtomicBool,
     /// Set if signs of life from a slow server may extend an operation's deadline.
     progress_limits: OnceLock<ProgressLimits>,
+    absences: OnceLock<Arc<Absences>>,
 }
 
 pub(crate) fn endpoint(socket: DynSocket, config: &ClientConfig) -> Result<(Endpoint, StdRng), Error> {
@@ -162,6 +164,7 @@ impl Driver {
             local: OnceLock::new(),
             puts_locally: AtomicBool::new(false),
             progress_limits: OnceLock::new(),
+            absences: OnceLock::new(),
         };
         Ok(Self { inner: Arc::new(inner), scope: None, takes_item_names: false, takes_collections: false })
     }
@@ -353,6 +356,16 @@ impl Driver {
     /// Returns `deadline`, or a later time while a front end's servers may still be starting.
     pub fn allow_for_start(&self, deadline: Instant) -> Instant {
         self.inner.progress_limits.get().map_or(deadline, |limits| limits.allow_for_start(deadline))
+    }
+
+    /// Shares the absences of a process with its other clients. Call it before the first operation.
+    pub fn share_absences(&self, absences: Arc<Absences>) {
+        self.inner.absences.get_or_init(|| absences);
+    }
+
+    /// The pauses and cuts of this process.
+    pub fn absences(&self) -> &Arc<Absences> {
+        self.inner.absences.get_or_init(Arc::default)
     }
 
     pub(crate) fn batching(&self) -> &Batching {

@@ -151,6 +151,10 @@ where
 {
     type Output = A;
 
+    fn may_overwrite(&self) -> bool {
+        self.task.kind == QuorumKind::Write
+    }
+
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {
         let route = &mut self.candidates.route;
         attempts.maybe_done = route.end() != End::NotDone;

@@ -7,15 +7,13 @@
 //! A poll only reads. The message stays under way with its lease, so no change is sent again or loses its place, and a
 //! poll that fails does no harm. A message that is answered in the usual time causes no poll.
 
-use std::pin::pin;
-
 use dkvs_core::causal::record::OpId;
 use dkvs_net::CallOptions;
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::Outcome;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use super::shared::{Destination, ProposerAnswer};
 use super::usual_time::PAUSE_MAX;
@@ -26,14 +24,14 @@ type Caller = Option<oneshot::Sender<ProposerAnswer>>;
 
 impl Driver {
     /// Awaits the `answer` to a message. Meanwhile it polls, and sends each change that is already decided its outcome
-    /// through `callers`.
+    /// through `callers`. `None` if all that still waited have been dropped.
     pub(super) async fn with_early_outcomes<A>(
         &self,
         to: &Destination,
         batch: OpId,
         callers: &mut [Caller],
         answer: impl Future<Output = A>,
-    ) -> A {
+    ) -> Option<A> {
         let usual = &self.registers().message_time;
         let start = Instant::now();
         let mut first_outcome_after = None;
@@ -41,7 +39,9 @@ impl Driver {
             let mut pause = usual.first_pause().max(to.snapshot.distances.of(to.owner));
             // Polling stops when one change is left, because no other change can delay it.
             while callers.iter().flatten().count() > 1 {
-                sleep(pause).await;
+                if timeout(pause, until_dropped(callers)).await.is_ok() {
+                    return;
+                }
                 // The future is boxed, so that this rare path does not enlarge every message's future.
                 if let Some(outcomes) = Box::pin(self.outcomes_so_far(to, batch)).await
                     && tell_decided(callers, outcomes)
@@ -50,12 +50,12 @@ impl Driver {
                 }
                 pause = (pause * 2).min(PAUSE_MAX);
             }
+            until_dropped(callers).await;
         };
-        let mut answer = pin!(answer);
         let answer = tokio::select! {
             biased;
-            answer = &mut answer => answer,
-            () = polling => answer.await,
+            answer = answer => answer,
+            () = polling => return None,
         };
         let took = start.elapsed();
         // A message that a slow change has held up must not raise the estimate of the usual time.
@@ -63,7 +63,7 @@ impl Driver {
         if !had_slow_change {
             usual.saw(took);
         }
-        answer
+        Some(answer)
     }
 
     async fn outcomes_so_far(&self, to: &Destination, batch: OpId) -> Option<Vec<Outcome>> {
@@ -71,6 +71,13 @@ impl Driver {
         let call = self.call(&to.snapshot, to.owner, ClientRequest::OutcomesSoFar(batch), options, true);
         let answer = call.ok()?.await.ok()?.answer;
         if let Answer::Client(ClientAnswer::Proposed(outcomes)) = answer { Some(outcomes) } else { None }
+    }
+}
+
+/// Returns once no caller waits any more. The message is then given up, so that its lease is not renewed.
+pub(super) async fn until_dropped(callers: &mut [Caller]) {
+    for caller in callers.iter_mut().flatten() {
+        caller.closed().await;
     }
 }
 

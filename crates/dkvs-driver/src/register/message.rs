@@ -12,6 +12,7 @@ use dkvs_proto::message::register::{Action, Order, Outcome, Propose, batch_id};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::early::until_dropped;
 use super::shared::{Destination, Patience, ProposerAnswer, WaitingChange};
 use crate::driver::Driver;
 use crate::error::QuorumKind;
@@ -77,8 +78,13 @@ impl Driver {
         let sending = pin!(self.send_commands(&to, &[], commands, deadline, extension));
         let outcomes = match batch {
             Some(batch) => self.with_early_outcomes(&to, batch, &mut callers, sending).await,
-            None => sending.await,
+            None => tokio::select! {
+                biased;
+                outcomes = sending => Some(outcomes),
+                () = until_dropped(&mut callers) => None,
+            },
         };
+        let Some(outcomes) = outcomes else { return };
         let mut outcomes = outcomes.map(Vec::into_iter);
         for caller in callers {
             let answer = outcomes.as_mut().map(|outcomes| outcomes.next().unwrap_or(Outcome::Interrupted));

@@ -155,6 +155,11 @@ impl RegisterDriver {
 impl Operation for Submission<'_> {
     type Output = Executed;
 
+    /// A commit cannot, because it names the version that it replaces.
+    fn may_overwrite(&self) -> bool {
+        matches!(self.action, Action::Change { .. })
+    }
+
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {
         // An attempt with very little time could only turn "nothing done" into "unknown".
         let is_clean_retry = !attempts.maybe_done && !attempts.reports.is_empty();

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Extension;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use crate::absence::{Absences, Clearance, RETRY_PAUSE};
 use crate::driver::Driver;
 use crate::error::{Error, OwnerReport, QuorumKind, no_server};
 use crate::routing::snapshot::Snapshot;
@@ -18,6 +19,9 @@ use crate::routing::snapshot::Snapshot;
 /// An operation that one server carries out.
 pub(crate) trait Operation {
     type Output;
+
+    /// Whether a late attempt could undo later writes.
+    fn may_overwrite(&self) -> bool;
 
     /// The server for the next attempt. `None` if there must be none.
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex>;
@@ -68,6 +72,10 @@ impl Driver {
                 continue;
             }
             let Some(server) = next else { return Err(attempts.error()) };
+            if operation.may_overwrite() && self.absences().is_recent() {
+                // Boxed, so that this rare path does not enlarge every operation's future.
+                Box::pin(attempts.await_clearance(self.absences())).await?;
+            }
             let attempt = operation.attempt(server, attempts).await;
             if matches!(attempt, Attempt::InVain | Attempt::Outdated(..)) {
                 attempts.allow_for_slow_phase();
@@ -116,6 +124,21 @@ impl Attempts {
         let Some(extension) = extension else { return false };
         self.deadline = extension.apply(self.deadline, now);
         true
+    }
+
+    /// Holds a write back after an [absence](crate::absence), so that a front end can drop it if its client has gone.
+    /// During a cut it goes on, because it may need only the servers on this side.
+    async fn await_clearance(&mut self, absences: &Absences) -> Result<(), Error> {
+        while !absences.is_cut_off() {
+            match absences.clearance(self.start) {
+                Clearance::Granted => break,
+                Clearance::Wait if self.extend() || Instant::now() < self.deadline => {
+                    sleep(RETRY_PAUSE).await;
+                }
+                Clearance::Wait | Clearance::Refused => return Err(self.error()),
+            }
+        }
+        Ok(())
     }
 
     /// When the leases of all attempts so far have ended.

@@ -1,7 +1,7 @@
 //! The handle to one port: its calls and its event loop.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dkvs_auth::Keys;
@@ -86,6 +86,12 @@ impl Endpoint {
     #[must_use]
     pub fn overdue(&self, silence: Duration) -> Vec<SocketAddr> {
         lock(&self.shared.datagrams).peers.overdue(silence)
+    }
+
+    /// A handle that tells which servers are silent.
+    #[must_use]
+    pub fn silences(&self) -> Silences {
+        Silences(Arc::downgrade(&self.shared))
     }
 
     /// The time within which a server usually answers, from the round trips of recent calls. `None` if there were none.
@@ -192,5 +198,18 @@ impl Endpoint {
             config,
         });
         Self { _open: Arc::new(Open(shared.clone())), shared }
+    }
+}
+
+/// Tells any thread which servers an endpoint does not hear. It does not keep the port open.
+#[derive(Clone, Debug)]
+pub struct Silences(Weak<Shared>);
+
+impl Silences {
+    /// The servers that have answered once, but have now owed an answer for this long beyond their round trip.
+    #[must_use]
+    pub fn of_at_least(&self, silence: Duration) -> Vec<SocketAddr> {
+        let Some(shared) = self.0.upgrade() else { return Vec::new() };
+        lock(&shared.datagrams).peers.silent(silence, Instant::now())
     }
 }

@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt, stream};
 
 use super::job::RegisterJob;
 use super::merging;
-use super::tasks::{CONCURRENT_KEYS_MAX, all_written, check_keys, each, start};
+use super::tasks::{CONCURRENT_KEYS_MAX, all_written, check_keys, each, spawn, start};
 use crate::commands::plan::{Finish, KeyOperation, Plan, finished};
 use crate::commands::spec::{Handler, Running, Spec};
 use crate::front_end::FrontEnd;
@@ -78,7 +78,7 @@ fn start_operations<R: AsRef<[OperationReply]> + Send + 'static, H: Send + 'stat
     finish: Finish,
     operations: impl Future<Output = Result<(R, H), Failure>> + Send + 'static,
 ) -> Running {
-    let task = tokio::spawn(operations);
+    let task = spawn(operations);
     Box::pin(async move {
         let (replies, _held) = task.await.map_err(|_| Failure::STOPPING)??;
         finished(&front_end, finish, replies).await

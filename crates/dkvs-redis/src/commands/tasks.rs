@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use futures::{FutureExt, StreamExt, stream};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::commands::spec::{Answer, Running};
 
@@ -20,11 +21,18 @@ pub(crate) fn start(command: impl Future<Output = Answer> + Send + 'static) -> R
 pub(crate) fn start_holding<H: Send + 'static>(
     command: impl Future<Output = Result<(Reply, H), Failure>> + Send + 'static,
 ) -> Result<Running, Failure> {
-    let task = tokio::spawn(command);
+    let task = spawn(command);
     Ok(Box::pin(async {
         let (reply, _held) = task.await.map_err(|_| Failure::STOPPING)??;
         Ok(reply)
     }))
+}
+
+/// Spawns a task that ends with its connection, so that it starts no write for a client that has failed over.
+pub(crate) fn spawn<A: Send + 'static>(
+    task: impl Future<Output = A> + Send + 'static,
+) -> AbortOnDropHandle<A> {
+    AbortOnDropHandle::new(tokio::spawn(task))
 }
 
 /// Runs `act` on the keys concurrently. The results are in the order of the keys.

@@ -175,6 +175,11 @@ impl Connection {
                     continue;
                 }
             };
+            if blocking.command.may_write()
+                && let Some(failure) = self.confirm_client().await?
+            {
+                return Ok(Err(failure));
+            }
             let tried = match woken {
                 Ok(key) => Box::pin(self.try_once(blocking, Some(key))).await?,
                 Err(failure) => Err(failure),
@@ -250,6 +255,13 @@ impl BlockingCommand {
         match self {
             Self::Pop(pop) => &pop.keys,
             Self::Read(read) => &read.keys,
+        }
+    }
+
+    fn may_write(&self) -> bool {
+        match self {
+            Self::Pop(_) => true,
+            Self::Read(read) => read.group.is_some(),
         }
     }
 

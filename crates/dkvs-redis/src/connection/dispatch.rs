@@ -81,6 +81,13 @@ impl Connection {
         if let Some(failure) = self.refusal_of_newcomer(spec, may_write).await {
             return self.reject(Some(spec), failure).await;
         }
+        let starts_write = match &self.queue {
+            Some(queue) => matches!(spec.run, Execution::Exec) && queue.may_write(),
+            None => may_write,
+        };
+        if starts_write && let Some(failure) = self.confirm_client().await? {
+            return self.reject(Some(spec), failure).await;
+        }
         if may_write {
             self.presence.note_write();
         }

@@ -96,6 +96,7 @@ impl Connection {
             () = session.client.invalidations.until_any(), if session.takes_pushes() || session.has_monitored => true,
         };
         self.session.client.enter(Activity::Busy);
+        self.presence.note_arrival();
         if is_open { Ok(()) } else { Err(End::Closed) }
     }
 

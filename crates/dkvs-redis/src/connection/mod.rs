@@ -150,7 +150,7 @@ impl Connection {
             value_len: VALUE_LEN_FIRST,
             has_sent_much: false,
             has_written: false,
-            presence: Presence::default(),
+            presence: Presence::new(),
             newcomer: Newcomer::default(),
         }
     }

@@ -4,18 +4,23 @@
 //! continue and get their replies. If it has timed out on writes, it may come back with them, so
 //! [newcomers](super::newcomers) wait meanwhile. The connection keeps its slot in the connection limit only until a new
 //! client needs it. Then it is *displaced*: it loses its socket, and its writes continue without one.
+//!
+//! That holds only for a healthy server. Around an [absence](dkvs_driver::absence), a client that has closed has
+//! probably failed over, so its connection ends at once. That withdraws its writes wherever they wait.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use dkvs_driver::absence::{self, GRACE};
 use dkvs_tls::Stream;
+use dkvs_transaction::failure::Failure;
 use futures::poll;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Connection;
 use super::transport::Transport;
+use super::{Connection, End};
 use crate::peers::held_up::LeftBehind;
 use crate::session::Replies;
 
@@ -27,9 +32,12 @@ pub(super) const WATCHED_AFTER: Duration = Duration::from_millis(80);
 const CONNECTION_LEN: usize = 8 << 10;
 
 /// What a connection knows of its client.
-#[derive(Default)]
 pub(super) struct Presence {
     state: ClientState,
+    /// When the socket last had new requests.
+    arrived: Instant,
+    /// When the client last proved that it has not failed over.
+    confirmed: Instant,
     has_unanswered_write: bool,
     /// Set while the client has timed out on writes, and the connection makes no progress with them.
     left_behind: Option<Box<LeftBehind>>,
@@ -41,9 +49,8 @@ pub(super) struct Presence {
     requests_len: usize,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum ClientState {
-    #[default]
     Present,
     /// The client has closed its sending side, but may still read.
     Left,
@@ -54,6 +61,23 @@ enum ClientState {
 }
 
 impl Presence {
+    pub(super) fn new() -> Self {
+        Self {
+            state: ClientState::Present,
+            arrived: Instant::now(),
+            confirmed: absence::opened_at(),
+            has_unanswered_write: false,
+            left_behind: None,
+            watched_from: None,
+            has_waited: false,
+            requests_len: 0,
+        }
+    }
+
+    pub(super) fn note_arrival(&mut self) {
+        self.arrived = Instant::now();
+    }
+
     pub(super) fn has_left(&self) -> bool {
         self.state != ClientState::Present
     }
@@ -107,6 +131,47 @@ impl Connection {
         }
     }
 
+    /// Makes sure that the client is still there before a write starts, if the server was absent lately. Returns the
+    /// write's error if that would take too long.
+    pub(super) async fn confirm_client(&mut self) -> Result<Option<Failure>, End> {
+        if !self.session.front_end().absences().is_recent() {
+            return Ok(None);
+        }
+        // Boxed, so that this rare path does not enlarge every connection's future.
+        Box::pin(self.confirm_after_absence()).await
+    }
+
+    async fn confirm_after_absence(&mut self) -> Result<Option<Failure>, End> {
+        let absences = self.session.front_end().absences().clone();
+        let Presence { arrived, confirmed, .. } = self.presence;
+        let has_left_in_absence = self.presence.has_left() && absences.has_delayed(arrived);
+        if has_left_in_absence
+            || absences.doubts(confirmed) && timeout(GRACE, self.until_closed()).await.is_ok()
+        {
+            self.drop_writes();
+            return Err(End::Closed);
+        }
+        let is_cleared = tokio::select! {
+            biased;
+            is_cleared = absences.await_clearance(arrived) => is_cleared,
+            () = self.until_closed() => {
+                self.drop_writes();
+                return Err(End::Closed);
+            }
+        };
+        if !is_cleared {
+            return Ok(Some(Failure::AFTER_ABSENCE));
+        }
+        self.presence.confirmed = Instant::now();
+        Ok(None)
+    }
+
+    /// Ends a connection whose client has closed it during an absence.
+    fn drop_writes(&self) {
+        self.session.front_end().note_late_writes();
+        self.session.client.closed.cancel();
+    }
+
     /// Notes that the client has reset the connection.
     pub(super) fn note_reset(&mut self) {
         if self.presence.state != ClientState::Displaced {
@@ -137,6 +202,18 @@ impl Connection {
                 self.presence.left_behind = Some(Box::new(left_behind));
             }
         }
+        let absences = self.session.front_end().absences().clone();
+        let arrived = self.presence.arrived;
+        tokio::select! {
+            biased;
+            () = absences.until_delayed(arrived), if self.may_have_writes() => self.drop_writes(),
+            () = self.yield_slot() => {}
+        }
+        pending().await
+    }
+
+    /// Gives up the socket once a new client needs its slot. Never returns.
+    async fn yield_slot(&mut self) {
         if self.presence.state != ClientState::Displaced {
             self.session.client.displaced.cancelled().await;
             self.give_up_socket().await;
@@ -145,7 +222,7 @@ impl Connection {
                 self.session.client.closed.cancel();
             }
         }
-        pending().await
+        pending::<()>().await;
     }
 
     /// Reads the last requests, and closes the socket.

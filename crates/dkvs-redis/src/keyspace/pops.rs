@@ -73,18 +73,19 @@ impl Popped {
     }
 
     /// Runs a pop in a task, so that it finishes even if its caller stops waiting. Only its result says what to put
-    /// back.
+    /// back. A move has nothing to put back, so it is withdrawn instead.
     async fn guard(
         registers: Arc<Registers>,
         db: u8,
         pop: BlockingPop,
         popping: impl Future<Output = Result<(Bytes, Charged<Reply>), Failure>> + Send + 'static,
     ) -> Result<Self, Failure> {
-        let task = tokio::spawn(async move {
+        let is_move = pop.is_move();
+        let popped = async move {
             let (key, (reply, _charge)) = popping.await?;
             Ok(Self { name: RegisterName { db, key }, reply, pop, is_delivered: false, registers, _charge })
-        });
-        task.await.map_err(|_| Failure::STOPPING)?
+        };
+        if is_move { popped.await } else { tokio::spawn(popped).await.map_err(|_| Failure::STOPPING)? }
     }
 
     /// Whether this result completes the blocking command.

@@ -15,8 +15,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dkvs::{HealthState, Partition, Ring, ServerName};
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs::{HealthState, Ring, ServerName};
+use dkvs_driver::absence::cut::have_most_quorums;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
@@ -33,13 +33,6 @@ const REASON_AGE_MIN: Duration = Duration::from_secs(2);
 /// The time between the first failed checks and the closing of connections. It lets proxies notice, and lets clients
 /// that were just told this address connect.
 const CLOSE_DELAY: Duration = Duration::from_secs(1);
-
-/// The check for a network cut samples one partition of the ring in this many.
-const SAMPLE_STRIDE: usize = 128;
-
-/// The share of keys whose quorums must be unreachable for a server to count as cut off. It is above half, because if
-/// half of the servers fail, clients have no better place than the other half.
-const MOST_PERCENT: usize = 60;
 
 /// Why clients are better off elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,19 +118,6 @@ impl Reason {
     }
 }
 
-/// Whether these servers of one datacenter hold a majority of its copies for most keys. Counting servers is not enough:
-/// a machine with many servers may hold only one copy of each key.
-fn have_most_quorums(ring: &Ring, servers: &[ServerIndex]) -> bool {
-    let Some(&first) = servers.first() else { return false };
-    let has_majority = |&partition: &Partition| {
-        let mut owners = ring.all_holders(partition, 0);
-        owners.retain(|&owner| !ring.is_far(owner, first));
-        2 * owners.iter().filter(|owner| servers.contains(owner)).count() > owners.len()
-    };
-    let sample = (0..=u16::MAX).step_by(SAMPLE_STRIDE).map(Partition::new);
-    100 * sample.clone().filter(has_majority).count() > MOST_PERCENT * sample.count()
-}
-
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -191,6 +171,7 @@ impl DrainState {
 #[cfg(test)]
 mod tests {
     use dkvs::servers::parse;
+    use dkvs_core::ring::servers::ServerIndex;
 
     use super::*;
     use crate::address::Address;

@@ -88,6 +88,7 @@ impl Transactions {
             caller,
             pipeline: None,
             size: StepSize::Shared,
+            arrived: None,
         });
         while !queue.waiting.is_empty() {
             self.advance(&mut queue).await;

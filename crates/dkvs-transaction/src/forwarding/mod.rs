@@ -75,7 +75,7 @@ impl Transactions {
         queue.drop_withdrawn();
         let transactions = encode_first(queue);
         let count = transactions.len();
-        if count == 0 {
+        if count == 0 || !queue.await_clearance(count, self.cluster.absences()).await {
             return false;
         }
         // The writer's commits outdate it.

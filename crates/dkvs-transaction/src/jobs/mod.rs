@@ -16,6 +16,7 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use self::calls::ScriptCalls;
 use self::streams::read_copy;
@@ -54,6 +55,8 @@ pub(crate) struct QueuedTransaction {
     /// The id of the client's connection, if that may have other transactions in the queue.
     pub(crate) pipeline: Option<u64>,
     pub(crate) size: StepSize,
+    /// When a client of this front end has sent it. `None` if it has no such client.
+    pub(crate) arrived: Option<Instant>,
 }
 
 /// How a transaction runs. It begins as `Shared`, and the [decision table](crate::step::repeat) may move it to a later

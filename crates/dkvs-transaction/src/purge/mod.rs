@@ -169,6 +169,7 @@ fn new_purge(chunks: usize, goals: Vec<EvictionGoal>) -> (QueuedTransaction, one
             transaction: Arc::new(transaction),
             caller,
             pipeline: None,
+            arrived: None,
             size: StepSize::Alone,
         },
         answer,

@@ -7,6 +7,7 @@
 //! because a connection outlives its client while its writes must continue. It ends earlier only if it was killed, had
 //! only reads left, or found no memory for its writes. A commit that has begun is never cancelled.
 
+mod clearance;
 mod serve;
 
 use std::collections::{BTreeSet, VecDeque};

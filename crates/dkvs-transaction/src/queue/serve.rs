@@ -6,7 +6,7 @@ use std::time::Duration;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::keyspace::RegisterName;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{PurgeBudget, Queue};
 use crate::attempt::forecast::Forecast;
@@ -90,7 +90,10 @@ impl Transactions {
         pipeline: Option<u64>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let (caller, outcome) = oneshot::channel();
+        let has_client =
+            transaction.forwarded.is_none() && !transaction.must_be_known && !transaction.is_purge();
         let queued = QueuedTransaction {
+            arrived: has_client.then(Instant::now),
             transaction: Arc::new(transaction),
             caller,
             pipeline,

@@ -128,7 +128,17 @@ impl<'a> Step<'a> {
             Some(ahead) => ahead,
             None => (batch.clone(), self.run(queue, &batch).await?),
         };
+        let absences = self.transactions.cluster.absences();
+        if ran.slot.is_changed && !queue.await_clearance(ran.outcomes.len(), absences).await {
+            return Err(self.abandon(&batch).await);
+        }
         Ok(self.commit(queue, &batch, ran).await)
+    }
+
+    /// Ends the transaction without changes, which releases the register.
+    async fn abandon(&mut self, batch: &Batch) -> Ended {
+        drop(self.transaction.end(batch.snapshot.slot.clone(), Changes::default()).await);
+        Ended::Abandoned
     }
 
     fn circumstances(&self, queue: &Queue<'_>) -> Circumstances {
@@ -186,9 +196,7 @@ impl<'a> Step<'a> {
         let began = Instant::now();
         let ran = self.runner.run(self.transactions, &mut self.transaction, batch, queue).await;
         if queue.waiting[0].is_withdrawn() {
-            // Ending the transaction without changes releases the register.
-            drop(self.transaction.end(batch.snapshot.slot.clone(), Changes::default()).await);
-            return Err(Ended::Abandoned);
+            return Err(self.abandon(batch).await);
         }
         let count = batch.transactions.len();
         let ran = ran.map_err(|failure| Ended::Refused { count, failure })?;

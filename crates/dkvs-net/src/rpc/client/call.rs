@@ -21,6 +21,10 @@ use crate::udp::outbox::{Outbox, Pushed};
 /// answer.
 const PARKED_PAUSE: Duration = Duration::from_secs(1);
 
+/// After a stall of this process, the lease of a write is not renewed for this long. Its caller may have lost its own
+/// client meanwhile, and needs a moment to notice that and drop the call.
+pub const STALL_GRACE: Duration = Duration::from_millis(100);
+
 /// Tasks to wake once the port's lock is released.
 pub(crate) type Woken = SmallVec<[Waker; 4]>;
 
@@ -102,6 +106,8 @@ pub(crate) struct Call {
     /// When the call's last datagram was queued.
     pub(super) sent_at: Instant,
     pub(super) repeat_at: Instant,
+    /// The end of the last [`STALL_GRACE`], before which nothing is sent.
+    pub(super) held_until: Instant,
     pub(super) retransmit_interval: Duration,
     /// Transmissions of the request, or of its announcement. Probes for a request on the link do not count.
     pub(super) times_sent: u32,
@@ -154,15 +160,18 @@ impl Call {
     pub(super) fn is_due(&self, now: Instant, delay: Duration) -> bool {
         let can_renew = || self.short_lease.is_some_and(|sent| self.until(true) > sent);
         let due = if self.sign_of_life { self.repeat_at } else { self.repeat_at + delay };
-        now >= due || self.needs_lease && !self.is_busy && can_renew()
+        now >= self.held_until && (now >= due || self.needs_lease && !self.is_busy && can_renew())
     }
 
     /// Extends the timeouts after a stall of this process, which is not the server's fault, if the deadline is
     /// extensible. A timer that is more than `late_max` behind indicates such a stall.
     pub(super) fn allow_for_stall(&mut self, now: Instant, late_max: Duration) {
         if self.extension.is_some() && now > self.repeat_at + late_max {
-            self.extend(now);
-            self.silent_at = self.deadline.min(self.silent_at + (now - self.repeat_at));
+            let resumes_at = if self.is_idempotent { now } else { now + STALL_GRACE };
+            self.extend(resumes_at);
+            self.silent_at = self.deadline.min(self.silent_at + (resumes_at - self.repeat_at));
+            self.repeat_at = resumes_at;
+            self.held_until = resumes_at;
         }
     }
 

@@ -170,6 +170,7 @@ impl Peers {
             first_sent_at: None,
             sent_at: now,
             repeat_at,
+            held_until: now,
             retransmit_interval,
             times_sent: 0,
             has_expired: false,
@@ -351,6 +352,14 @@ impl Peers {
         }
         let overdue = self.peers.iter().filter(|(_, peer)| peer.silence >= silence && !peer.calls.is_empty());
         overdue.map(|(&address, _)| address).collect()
+    }
+
+    /// See [`Silences::of_at_least`](crate::Silences::of_at_least).
+    pub(crate) fn silent(&self, silence: Duration, now: Instant) -> Vec<SocketAddr> {
+        let is_silent = |peer: &Peer| {
+            peer.session != 0 && peer.unheard.is_some_and(|since| now >= since + peer.distance() + silence)
+        };
+        self.peers.iter().filter(|(_, peer)| is_silent(peer)).map(|(&address, _)| address).collect()
     }
 
     /// The retransmission timeout that recent calls to a server suggest.

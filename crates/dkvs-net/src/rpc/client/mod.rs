@@ -40,6 +40,7 @@ use dkvs_proto::message::{Answer, Request};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+pub use self::call::STALL_GRACE;
 use self::call::{End, Ended, Heard, Lane};
 pub use self::error::CallError;
 pub use self::options::{CallOptions, Extension};

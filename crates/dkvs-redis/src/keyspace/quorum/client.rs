@@ -145,6 +145,12 @@ impl QuorumClient {
         merging_with(choice, &self.cluster, key.clone()).timeout(timeout).run(commands).await
     }
 
+    /// Waits while connections may not have noticed yet that their clients have left during a pause. A request that
+    /// several clients share can be withdrawn only as a whole.
+    pub(super) async fn await_grace(&self) {
+        self.cluster.driver().absences().await_clearance(Instant::now()).await;
+    }
+
     /// The cluster's time, in Unix milliseconds.
     pub(super) fn now(&self) -> i64 {
         time::of_cluster(self.cluster.driver())

@@ -17,7 +17,7 @@ use dkvs_transaction::failure::Failure;
 use tokio::sync::oneshot;
 
 use super::client::QuorumClient;
-use super::waiting::QueueName;
+use super::waiting::{QueueName, while_awaited};
 use crate::lock;
 
 /// The most bytes of arguments that different clients send together.
@@ -66,14 +66,17 @@ impl Edits {
 
     /// Edits a key until no more commands wait for it.
     async fn serve(self: Arc<Self>, name: QueueName) {
-        while let Some(round) = self.next_round(&name) {
-            let edited = self.send(&name, &round).await;
+        while let Some(mut round) = self.next_round(&name) {
+            self.client.await_grace().await;
+            round.retain(|waiting| !waiting.caller.is_closed());
+            let Some(edited) = self.send(&name, &mut round).await else { continue };
             if round.len() > 1 && edited.as_ref().is_ok_and(has_overfilled) {
                 // Nothing was changed. The commands are resent for each client alone, so that only those that do not
                 // fit get the error.
-                for waiting in round {
-                    let edited = self.send(&name, slice::from_ref(&waiting)).await;
-                    tell([waiting], edited);
+                for mut waiting in round {
+                    if let Some(edited) = self.send(&name, slice::from_mut(&mut waiting)).await {
+                        tell([waiting], edited);
+                    }
                 }
             } else {
                 tell(round, edited);
@@ -81,9 +84,12 @@ impl Edits {
         }
     }
 
-    async fn send(&self, name: &QueueName, round: &[WaitingCommands]) -> Result<Edited, Failure> {
+    /// `None` if no connection waits for the edit any more.
+    async fn send(&self, name: &QueueName, round: &mut [WaitingCommands]) -> Option<Result<Edited, Failure>> {
         let commands: Vec<_> = round.iter().flat_map(|waiting| &waiting.commands).cloned().collect();
-        Ok(self.client.edit(&name.key, name.choice, &commands).await?)
+        let callers = Vec::from_iter(round.iter_mut().map(|waiting| &mut waiting.caller));
+        let edited = while_awaited(callers, self.client.edit(&name.key, name.choice, &commands)).await?;
+        Some(edited.map_err(Failure::from))
     }
 
     /// Dequeues as many commands as fit one edit. If none waits, it releases the key.

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::client::QuorumClient;
 use super::reads::{Fetched, Reads, expires, shown};
-use super::waiting::{Outcome, QueueName, tell};
+use super::waiting::{Outcome, QueueName, tell, while_awaited};
 use crate::requests::{Change, Expiry};
 
 const NOT_MATCHING: Failure = Failure::fixed(
@@ -91,7 +91,7 @@ struct AppliedUpdate {
     action: UpdateAction,
 }
 
-/// Answers a non-empty prefix of `updates` with one read and at most one change.
+/// Ends a non-empty prefix of `updates` with one read and at most one change.
 pub(super) async fn run_some(
     client: &Arc<QuorumClient>,
     reads: &Arc<Reads>,
@@ -108,8 +108,11 @@ pub(super) async fn run_some(
         None => KeyState::Missing,
     };
 
+    client.await_grace().await;
+    updates.retain(|update| !update.updater.is_closed());
     let (applied, last_action) = apply_prefix(stored, updates, client.now());
-    let written = write(client, name, &got, last_action).await;
+    let updaters = Vec::from_iter(updates.iter_mut().take(applied.len()).map(|update| &mut update.updater));
+    let Some(written) = while_awaited(updaters, write(client, name, &got, last_action)).await else { return };
 
     for (update, AppliedUpdate { seen, action }) in updates.drain(..applied.len()).zip(applied) {
         let has_changed = action != UpdateAction::Keep;

@@ -36,6 +36,24 @@ pub(super) fn tell<A>(
     waiting.into_iter().for_each(|command| drop(command.send(outcome.clone())));
 }
 
+/// Runs a request for some commands. It is given up once all their connections have ended, so that it is not repeated
+/// for clients that have failed over.
+pub(super) async fn while_awaited<'a, A, T: 'a>(
+    waiting: impl IntoIterator<Item = &'a mut oneshot::Sender<T>>,
+    request: impl Future<Output = A>,
+) -> Option<A> {
+    let all_ended = async {
+        for command in waiting {
+            command.closed().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = all_ended => None,
+        done = request => Some(done),
+    }
+}
+
 pub(super) async fn answered<A>(outcome: oneshot::Receiver<Outcome<A>>) -> Result<Arc<A>, Failure> {
     // The sender is dropped only at shutdown.
     let outcome = outcome.await.map_err(|_| Error::Usage("the server is stopping".into()))?;

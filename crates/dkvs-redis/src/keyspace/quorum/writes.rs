@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use super::client::QuorumClient;
 use super::reads::Reads;
 use super::updates::{self, Returns, Update, UpdateAction, Updated};
-use super::waiting::{Outcome, QueueName, answered, tell};
+use super::waiting::{Outcome, QueueName, answered, tell, while_awaited};
 use crate::lock;
 use crate::requests::Change;
 
@@ -61,8 +61,8 @@ impl Writes {
         Arc::new(Self { client, reads, waiting: self.waiting.clone(), ..*self })
     }
 
-    /// Writes a key. A change without a context is queued at once, and continues even if the future is dropped. A
-    /// change with a context starts when the future is polled.
+    /// Writes a key. A change without a context is queued at once, and one with a context starts when the future is
+    /// polled. Dropping the future withdraws it.
     pub(crate) fn put(
         self: &Arc<Self>,
         change: Change,
@@ -129,8 +129,10 @@ impl Writes {
     async fn write_some(&self, writes: &mut SmallVec<[Write; 1]>, choice: Chosen) {
         let is_deletion = |write: &Write| write.change.value.is_none();
         let alike = writes.iter().take_while(|write| is_deletion(write) == is_deletion(&writes[0])).count();
-        let Write { change, writer } = writes.remove(alike - 1);
-        let written = self.client.put(change, choice).await;
+        let Write { change, mut writer } = writes.remove(alike - 1);
+        let Some(written) = while_awaited([&mut writer], self.client.put(change, choice)).await else {
+            return;
+        };
         // A refusal may be specific to this value, so the earlier writes stay queued.
         let is_refused = matches!(written, Err(Error::Usage(_) | Error::Refused { .. }));
         let replaced = writes.drain(..if is_refused { 0 } else { alike - 1 });
