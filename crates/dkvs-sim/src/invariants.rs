@@ -26,6 +26,7 @@ mod ranges_are_in_order;
 mod ranges_miss_nothing;
 mod ranges_never_go_back;
 
+mod abandoned_writes_never_come_late;
 mod acknowledged_edits_stay;
 mod increments_count_once;
 mod merging_keys_expire;
@@ -83,7 +84,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 55] = [
+const ALL: [Invariant; 56] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -117,6 +118,7 @@ const ALL: [Invariant; 55] = [
     ("redis_times_lie_within_their_calls", redis_times_lie_within_their_calls::check),
     ("redis_calls_get_proper_replies", redis_calls_get_proper_replies::check),
     ("redis_resends_count_at_most_twice", redis_resends_count_at_most_twice::check),
+    ("abandoned_writes_never_come_late", abandoned_writes_never_come_late::check),
     ("bundle_steps_are_atomic", bundle_steps_are_atomic::check),
     ("bundle_steps_count_once", bundle_steps_count_once::check),
     ("bundle_watches_miss_no_write", bundle_watches_miss_no_write::check),

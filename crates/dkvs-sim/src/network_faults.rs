@@ -254,6 +254,10 @@ impl NetworkFaults {
         };
     }
 
+    pub(crate) fn is_paused(&self, host: IpAddr) -> bool {
+        self.state().paused.contains(&host)
+    }
+
     /// Limits the bytes that a host sends in a second, or ends that limit.
     pub fn set_bandwidth(&self, host: IpAddr, bytes_per_s: Option<u32>) {
         let uplinks = &mut self.state().uplinks;

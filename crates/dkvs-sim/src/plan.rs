@@ -4,6 +4,7 @@
 //! Each seed draws everything at random (*swarm testing*, Groce et al. 2012). A run with one-way partitions
 //! alone finds bugs that a run with all faults at once hides.
 
+mod absence;
 mod datacenters;
 mod keys;
 mod merging;
@@ -22,6 +23,7 @@ use dkvs_storage::Durability;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+pub(crate) use self::absence::{Absence, AbsenceKind};
 pub(crate) use self::datacenters::NAMES as DATACENTERS;
 pub use self::datacenters::{DatacenterPlan, ScopePlan};
 pub(crate) use self::keys::{KEY_PREFIX, SORT_KEYS};

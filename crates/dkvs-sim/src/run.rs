@@ -4,6 +4,7 @@
 //!   0         chaos: clients at work, faults striking            until the clients have made their steps
 //!             the faults end; servers that are down or poisoned start; a lost disk is replaced
 //!             Redis clients have their second rush, under short faults
+//!             a front end is paused or cut off for seconds, and its clients fail over
 //!   healed    all faults end for good
 //!   settled   SETTLE later: from here on every operation must succeed
 //!   calm      clients finish (in quiet runs at once); all hints are delivered; the disks are read
@@ -239,7 +240,7 @@ impl Simulation {
         if !self.wait("the lost disk is replaced", longest, is_whole) {
             return false;
         }
-        if !self.second_rush() {
+        if !self.second_rush() || !self.absence() {
             return false;
         }
         self.nemesis.heal(&mut self.world);
@@ -578,6 +579,8 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         second_rush: AtomicU64::new(u64::MAX),
         has_script_begun: AtomicBool::new(false),
         scripts_stalled_until: Default::default(),
+        absence_begins: AtomicU64::new(u64::MAX),
+        is_absence_judged: AtomicBool::new(false),
         redis_finished: Default::default(),
         sweeps_wanted: Default::default(),
         sweeps_done: Default::default(),

@@ -77,6 +77,16 @@ pub struct Resent {
     pub silent_count: u64,
 }
 
+/// A client that has given up a write at an absent front end, and has then written its key through another one. That
+/// write was acknowledged before the absence ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedOver {
+    /// The key, which no other client writes.
+    pub key: String,
+    /// Whether the key has the value of the write that was given up, long after the absence.
+    pub is_abandoned_write_read: bool,
+}
+
 /// What a call asks for, in whatever form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {

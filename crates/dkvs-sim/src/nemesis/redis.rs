@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 
 use super::server;
 use crate::faults::{Fault, LateFault, NetworkFault, OwnerFault, ProcessFault, Strike};
-use crate::plan::Plan;
+use crate::plan::{AbsenceKind, Plan};
 use crate::seed::{self, pick};
 
 /// Long enough for a reservation to end, and often for a failover.
@@ -48,6 +48,21 @@ pub(crate) fn plan(plan: &Plan, start: Duration) -> Vec<Strike> {
         at += lasts;
     }
     strikes
+}
+
+/// The fault that makes the first front end absent.
+pub(crate) fn absence(plan: &Plan, kind: AbsenceKind) -> Fault {
+    let front_end = plan.redis.front_ends[0];
+    let cut_from = |hosts: u16| {
+        let others = (0..usize::from(hosts)).filter(|other| *other != front_end);
+        let pairs = others.flat_map(|other| [(front_end, other), (other, front_end)]);
+        Fault::Network(NetworkFault::Cut(pairs.collect()))
+    };
+    match kind {
+        AbsenceKind::Pause => Fault::Process(ProcessFault::Pause(front_end)),
+        AbsenceKind::CutFromServers => cut_from(plan.servers),
+        AbsenceKind::CutFromAll => cut_from(plan.servers + plan.client_hosts),
+    }
 }
 
 fn faults(plan: &Plan, kind: FrontEndFault, lasts: Duration, random: &mut StdRng) -> Vec<Fault> {

@@ -9,11 +9,13 @@ use dkvs_cluster::{AskFrontEnd, Server};
 use dkvs_commands::tree::StepLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_driver::Driver;
+use dkvs_driver::absence::CHECK_INTERVAL;
 use dkvs_driver::register::PageMemory;
 use dkvs_redis::testing::{self, ByteStream, Machine};
 use dkvs_redis::{Config, Inbox};
 use dkvs_replica::WallClock;
-use futures::future::join;
+use futures::future::join3;
 use futures::{StreamExt, stream};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -24,6 +26,7 @@ use turmoil::net::TcpListener;
 use super::PORT;
 use crate::client::Recorded;
 use crate::clock::wall_clock;
+use crate::host::Host;
 use crate::seed;
 use crate::shared::Shared;
 use crate::tcp::Tcp;
@@ -118,6 +121,7 @@ pub(crate) async fn run(
             Config { flush: Some(true), numbering: shared.plan.numbering, eviction, ..Config::default() };
         config.inbox.watch(vec![server.metrics()]);
         *inbox.0.lock().expect("nobody panics with the lock") = config.inbox.clone();
+        let checking = end.run_until_cancelled(check_absences(shared, host, client.driver().clone(), server));
         let serving = testing::serve(machine, local, connections.boxed(), client, config, end.clone());
         let watching = end.run_until_cancelled(async {
             while !shared.is_redis_done() && !recorded.is_stranded() {
@@ -125,7 +129,17 @@ pub(crate) async fn run(
             }
             end.cancel();
         });
-        join(serving, watching).await;
+        join3(checking, serving, watching).await;
     }
     Ok(())
+}
+
+/// Does what a thread does in `dkvs-server`. The timers of a paused machine go on, so it leaves out those checks.
+async fn check_absences(shared: &Shared, host: Host, driver: Driver, server: &Server) {
+    loop {
+        if !shared.network_faults.is_paused(shared.ips[host]) {
+            driver.check_absence(&[server.metrics()]);
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
 }

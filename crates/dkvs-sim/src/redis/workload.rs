@@ -2,6 +2,7 @@
 
 mod bank;
 mod caching;
+mod failover;
 mod resends;
 mod stream;
 
@@ -67,10 +68,10 @@ struct Worker {
 
 /// Runs one client until clients must finish. The last one then reads all keys, which shows what was lost.
 pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
-    let mut random = seed::random(shared.plan.seed, "redis worker", index as u64);
-    let front_end = *pick(&shared.plan.redis.front_ends, &mut random);
-    let mut worker =
-        Worker { shared: shared.clone(), random, front_end, connection: None, locks: BTreeMap::new() };
+    let mut worker = Worker::new(shared.clone(), "redis worker", index);
+    if index == 0 {
+        spawn_local(failover::outlast_absence(shared.clone()));
+    }
     let cached = shared.plan.redis.bank().filter(|_| index == 0 && shared.plan.redis.has_caching_client);
     let cached = cached.map(|bundle| shared.plan.numbering.number_of_stored(bundle.db));
     let caching = cached.map(|db| spawn_local(caching::cache_and_listen(shared.clone(), db)));
@@ -106,6 +107,13 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
 }
 
 impl Worker {
+    /// `role` and `index` name its random numbers.
+    fn new(shared: Arc<Shared>, role: &str, index: usize) -> Self {
+        let mut random = seed::random(shared.plan.seed, role, index as u64);
+        let front_end = *pick(&shared.plan.redis.front_ends, &mut random);
+        Self { shared, random, front_end, connection: None, locks: BTreeMap::new() }
+    }
+
     /// Pauses, at most until the next rush. Returns `false` if the client must finish.
     async fn think(&mut self) -> bool {
         let (shared, plan) = (&self.shared, &self.shared.plan.redis);

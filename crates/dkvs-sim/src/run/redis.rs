@@ -1,4 +1,4 @@
-//! The second rush of Redis clients.
+//! The second rush of Redis clients, and the absence of a front end.
 //!
 //! In much of the chaos few commands succeed, so few can be wrong. This rush follows it, with short faults only.
 
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Simulation;
 use crate::faults::{Fault, ProcessFault, Strike};
+use crate::history::SETTLE;
 use crate::nemesis;
 use crate::trace::micros;
 
@@ -34,5 +35,17 @@ impl Simulation {
         let awaits_script = |time| is_rush(time) && !shared.has_script_begun.load(Ordering::Relaxed);
         let kill = Strike { at: start, lasts, fault: Fault::Process(ProcessFault::Kill(vec![timekeeper])) };
         self.strike_while(Vec::new(), awaits_script) && self.strike_while(vec![kill], is_rush)
+    }
+
+    /// Lets the cluster recover, and then takes the first front end away for a while.
+    pub(super) fn absence(&mut self) -> bool {
+        let shared = self.shared.clone();
+        let Some(absence) = shared.plan.absence() else { return true };
+        self.nemesis.heal_but_clocks(&mut self.world);
+        let at = self.world.sim.elapsed() + SETTLE;
+        shared.absence_begins.store(micros(at), Ordering::Relaxed);
+        let strike =
+            Strike { at, lasts: absence.lasts, fault: nemesis::redis::absence(&shared.plan, absence.kind) };
+        self.strike_while(vec![strike], |_| !shared.is_absence_judged.load(Ordering::Relaxed))
     }
 }

@@ -124,7 +124,7 @@ impl Worker {
     }
 
     /// Sends commands on a new connection, to keys that no other client has.
-    async fn send(&mut self, commands: &[Words], time_max: Duration) -> Option<Connection> {
+    pub(super) async fn send(&mut self, commands: &[Words], time_max: Duration) -> Option<Connection> {
         let (mut connection, _) = self.connect().await.ok()?;
         let bundle = self.shared.plan.redis.bundle.as_ref();
         let db = bundle.and_then(|bundle| BUNDLES.clone().find(|db| *db != bundle.db)).unwrap_or(REDIS_DB);
@@ -135,7 +135,7 @@ impl Worker {
     }
 
     /// The replies, if all come in time and none is an error.
-    async fn ask(&mut self, commands: &[Words], time_max: Duration) -> Option<Vec<Reply>> {
+    pub(super) async fn ask(&mut self, commands: &[Words], time_max: Duration) -> Option<Vec<Reply>> {
         let mut connection = self.send(commands, time_max).await?;
         let reading = async {
             let mut replies = Vec::new();

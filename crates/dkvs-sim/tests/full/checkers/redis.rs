@@ -5,7 +5,7 @@ mod stream;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_sim::history::redis::Request::{Append, Lock, Pop, Push, Read, Unlock};
-use dkvs_sim::history::redis::{Answer, Call, KeyUse, Outcome, Request, Resent, Token};
+use dkvs_sim::history::redis::{Answer, Call, FailedOver, KeyUse, Outcome, Request, Resent, Token};
 use dkvs_sim::history::registers::Name;
 use dkvs_sim::history::{ClockState, History};
 use dkvs_sim::invariants;
@@ -266,4 +266,14 @@ fn a_resent_write_counts_once_or_twice_and_a_silent_one_always() {
     for (counts, silent_count) in [([2, 3], 3), ([0, 1], 3), ([2, 2], 2)] {
         assert_eq!(broken_by(counts, silent_count), Some("redis_resends_count_at_most_twice"));
     }
+}
+
+#[test]
+fn a_write_that_was_given_up_must_not_replace_a_later_one() {
+    let broken_by = |is_abandoned_write_read| {
+        let mut history = History::default();
+        history.registers.failed_over.push(FailedOver { key: "k".into(), is_abandoned_write_read });
+        broken(&history)
+    };
+    assert_eq!([false, true].map(broken_by), [None, Some("abandoned_writes_never_come_late")]);
 }
