@@ -1,6 +1,7 @@
 //! Two clusters with the same server names leave each other alone (docs/internals/decisions/0030).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dkvs::cluster::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
@@ -195,4 +196,38 @@ fn a_founder_of_a_new_cluster_follows_no_earlier_one_that_has_none_of_its_server
             stage.put('C', &key_of("ABC"), 3, 3).await.unwrap();
         });
     }
+}
+
+// ------------------------------------------------------------------------------------------- planned servers
+
+#[test]
+fn new_servers_whose_list_has_all_of_them_are_added_one_by_one() {
+    for pause in [Duration::ZERO, LONG] {
+        play(layout(3, "ABC"), async |stage| {
+            stage.put('A', &key_of("ABC"), 3, 3).await.unwrap();
+            // The second pair meets a cluster that has changed already.
+            for (first, both) in [("ABCD", "ABCDE"), ("ABCDEF", "ABCDEFG")] {
+                for server in both[both.len() - 2..].chars() {
+                    stage.start_with_list(server, layout(3, both), TestDisk::default(), Start::New).await;
+                }
+                sleep(LONG).await;
+                stage.begin_change(layout(3, first)).await;
+                sleep(pause).await;
+                stage.change(layout(3, both)).await;
+                assert!(both.chars().all(|server| stage.health(server) == "ok"), "{both}, {pause:?}");
+            }
+            stage.get('G', &key_of("ABC"), 3, 3).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_founder_of_another_cluster_is_added_only_once_its_list_has_this_cluster() {
+    play(layout(3, "ABC"), async |stage| {
+        stage.start_with_list('D', layout(2, "DE"), TestDisk::default(), Start::New).await;
+        sleep(LONG).await;
+        assert!(!stage.command('A', Some(layout(3, "ABCD")), "").await);
+        stage.start_with_list('D', layout(3, "ABCDE"), TestDisk::default(), Start::New).await;
+        stage.change(layout(3, "ABCD")).await;
+    });
 }

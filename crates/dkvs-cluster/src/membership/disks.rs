@@ -27,12 +27,18 @@ use dkvs_proto::message::view::Standing;
 use dkvs_proto::message::{Answer, Request};
 use tokio::time::{Instant, sleep};
 
+use super::last_founder::shares_server;
 use super::older_peers::check_release;
 use super::{ANSWER_MAX, Membership, POLL};
 
 /// How long to wait for a new host name to resolve.
 const LOOKUP_TRIES: u32 = 20;
 const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
+
+/// The cure for each server that is refused for its past. A new directory alone is none, because the server's list may
+/// lead it back to another cluster.
+const HOW_TO_JOIN: &str = "start it on an empty data directory, either without a servers.txt or with one \
+    that also lists this cluster's servers";
 
 /// Each server's *standing*: its report of its view and disk.
 pub(super) type Standings = BTreeMap<ServerName, Standing>;
@@ -192,28 +198,34 @@ fn disk_of(
         (None, _) if stays => Err(format!(
             "{name} does not answer: the first change needs an answer of every server, or --lost for one that is gone"
         )),
-        (None, _) => Err(format!("{name} does not answer: start it first")),
-        (Some(Standing { entries: entries @ 1.., .. }), _) => Err(format!(
-            "{name} has data already (records: {entries}): a server joins with an empty data directory"
-        )),
+        (None, _) => {
+            Err(format!("{name} does not answer: start it first, with the cluster key if there is one"))
+        }
+        (Some(Standing { entries: entries @ 1.., .. }), _) => {
+            Err(format!("{name} has data already (records: {entries}): {HOW_TO_JOIN}"))
+        }
         (Some(Standing { view: theirs, disk, .. }), _) => {
-            let is_elsewhere = View::try_from(theirs).is_ok_and(|theirs| {
-                let lists_only_our_servers = theirs.old.servers.iter().all(|entry| next.lists(&entry.name));
-                // A disk that has left one cluster may not enter another, and a server never adopts a lower epoch.
-                let is_foreign = theirs.is_foreign_to(view) || view.epoch == 0 && theirs.epoch > 0;
-                let was_elsewhere = is_foreign && (!theirs.lists(name) || theirs.epoch > view.epoch);
-                // The `servers.txt` of a member may be outdated.
-                let has_other_list = !lists_only_our_servers && theirs.epoch == 0 && !view.lists(name);
-                theirs.disks.get(name) == Some(disk) || was_elsewhere || has_other_list
-            });
-            if is_elsewhere {
+            if View::try_from(theirs).is_ok_and(|theirs| is_elsewhere(view, next, name, *disk, &theirs)) {
                 return Err(format!(
-                    "{name} is in another cluster, or was: a server joins with a new data directory"
+                    "{name} is in another cluster, or was, or is set up for one: {HOW_TO_JOIN}"
                 ));
             }
             Ok(*disk)
         }
     }
+}
+
+/// Whether the empty server `name`, which has `disk` and the view `theirs`, belongs to another cluster.
+fn is_elsewhere(view: &View, next: &View, name: &ServerName, disk: DiskId, theirs: &View) -> bool {
+    // A disk that has left one cluster may not enter another, and a server never adopts a lower epoch.
+    let is_foreign = theirs.is_foreign_to(view) || view.epoch == 0 && theirs.epoch > 0;
+    let was_elsewhere = is_foreign && (!theirs.lists(name) || theirs.epoch > view.epoch);
+    // A `servers.txt` with a member of this cluster founds no other, although it may also have servers that join
+    // later or have left. That of a member may be outdated altogether.
+    let has_only_ours = theirs.old.servers.iter().all(|entry| next.lists(&entry.name));
+    let is_meant_for_us = has_only_ours || shares_server(theirs, view, name) || view.lists(name);
+    let is_founder = theirs.epoch == 0 && !is_meant_for_us;
+    theirs.disks.get(name) == Some(&disk) || was_elsewhere || is_founder
 }
 
 #[cfg(test)]
