@@ -264,10 +264,14 @@ impl Config {
         let bytes = crate::small_file::read(path).with_context(unreadable)?;
         let text = text::decode(&bytes).with_context(unreadable)?;
         // The file is first parsed alone, because errors from the merged table would have no line numbers.
-        Self::parse(text, &path.display().to_string())?;
+        let Self { revoked, .. } = Self::parse(text, &path.display().to_string())?;
         let mut table: Table = text.parse()?;
         table.extend(overrides.clone());
         let mut config: Self = table.try_into()?;
+        // A revocation is never undone, so an override adds to the file's names.
+        if overrides.contains_key("revoked") {
+            config.revoked = [revoked, config.revoked].concat();
+        }
         let directory = path.parent().unwrap_or(Path::new(""));
         for (key, setting) in config.paths().filter(|(key, _)| !overrides.contains_key(*key)) {
             check_path(&format!("{key} in {}", path.display()), setting, directory)?;

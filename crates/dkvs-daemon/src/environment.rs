@@ -1,4 +1,5 @@
 //! Settings from environment variables: `DKVS_` and the key in upper case. They rank between the file and the flags.
+//! Only the revoked names add up instead.
 //!
 //! Values have no quotes, and commas separate the items of a list. An empty variable counts as unset. Variables that
 //! resemble no setting are ignored, because the client and Kubernetes use the same prefix.

@@ -63,12 +63,13 @@ impl Reload {
         if let Some(path) = &self.config {
             config.revoked = environment::load_config(Some(path))?.revoked;
         }
-        let (Some((secrets, revoked)), Some(path)) = (accepted(&config)?, &config.cluster_key) else {
+        let keys = self.settings.keys();
+        // A leaked credential must end even if the key file, or another entry of the list, is wrong.
+        keys.revoke(&config.revoked)?;
+        let (Some((secrets, _)), Some(path)) = (accepted(&config)?, &config.cluster_key) else {
             return Ok(false);
         };
-        let keys = self.settings.keys();
         let numbers = secrets.numbers().collect::<Vec<_>>();
-        keys.revoke(&Vec::from_iter(revoked))?;
         keys.replace(secrets, BTreeSet::new());
         tracing::warn!(
             path = %path.display(),
