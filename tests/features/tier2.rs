@@ -153,6 +153,7 @@ mod releases {
 mod security {
     pub(crate) mod credentials_helpers;
     mod credentials_tier2;
+    mod revocations_tier2;
     pub(crate) mod strangers_helpers;
     mod strangers_tier2;
 }

@@ -7,7 +7,7 @@ use dkvs_core::utc;
 use serde_json::json;
 
 use crate::bundle::BundleLines;
-use crate::cluster::UNKNOWN_TIME;
+use crate::cluster::{UNKNOWN_TIME, names_in_words};
 use crate::error::Error;
 use crate::format::{Contents, Header, Holds, Input, Section, check_names};
 use crate::large::Keep;
@@ -157,6 +157,7 @@ impl Summary {
         let cluster =
             format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
         let old_numbering = self.header.numbering().filter(|numbering| numbering.is_old());
+        let revoked = &self.header.revoked;
         let rows = [
             ("keys", keys),
             ("quorum keys", quorum_keys),
@@ -165,6 +166,7 @@ impl Summary {
             ("left out", self.header.registers_left_out.then(|| left_out.into())),
             ("bytes", Some(bytes)),
             ("cluster", (!servers.is_empty()).then_some(cluster)),
+            ("revoked", (!revoked.is_empty()).then(|| names_in_words(revoked))),
             (
                 "numbering",
                 old_numbering.map(|old| format!("old, with database 0 in the mode {}", old.name())),
@@ -189,6 +191,7 @@ impl Summary {
             "file_bytes": self.file_bytes,
             "servers": self.header.servers,
             "redis_db0": self.header.redis_db0,
+            "revoked": self.header.revoked,
         })
     }
 }

@@ -148,7 +148,8 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
     let restore = until_ctrl_c(Box::pin(open_restore(op, common))).await?;
     let plan = restore.plan().await?;
     let renumbers = restore.new_numbering().is_some();
-    if op.dry_run || (plan.changes() == 0 && !renumbers) {
+    let revoked = restore.new_revoked();
+    if op.dry_run || (plan.changes() == 0 && !renumbers && revoked.is_none()) {
         let words = if op.dry_run {
             format!("dry run\n{}", restore.in_words(&plan))
         } else {
@@ -176,8 +177,9 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
     } else {
         let changes = plan.changes_in_words();
         let numbering = if renumbers { ", and change the numbering of the Redis databases" } else { "" };
+        let revoked = revoked.map(|names| format!(", and revoke {names}")).unwrap_or_default();
         return Err(Failure::NotChanged(format!(
-            "this would {changes}{numbering}. Nothing was changed. Add --yes if you are sure"
+            "this would {changes}{numbering}{revoked}. Nothing was changed. Add --yes if you are sure"
         )));
     };
     let begun = Instant::now();
@@ -190,8 +192,10 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
 }
 
 async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failure> {
+    let prefix = at_most_one(&op.prefix, "--prefix")?;
+    let number = at_most_one(&op.db, "--db")?;
     // An unset variable of a script must not roll back the whole cluster.
-    if op.prefix.as_ref().is_some_and(Bytes::is_empty) {
+    if prefix.as_ref().is_some_and(Bytes::is_empty) {
         return Err(Failure::Usage("--prefix is empty: to restore all keys, leave it out".into()));
     }
     if !op.dry_run && role(common)? < Role::Write {
@@ -201,9 +205,16 @@ async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failur
                 .into(),
         ));
     }
-    let selection =
-        Selection { prefix: op.prefix.clone(), names: op.names.iter().cloned().collect(), number: op.db };
+    let selection = Selection { prefix, names: op.names.iter().cloned().collect(), number };
     Restore::open(open_input(&op.file)?, selection, open_strict(common)).await
+}
+
+/// The value of an option. Elsewhere the last one counts, but a restore would then skip keys that the user has named.
+fn at_most_one<T: Clone>(values: &[T], option: &str) -> Result<Option<T>, Failure> {
+    if values.len() > 1 {
+        return Err(Failure::Usage(format!("{option} is given several times: run a restore for each")));
+    }
+    Ok(values.first().cloned())
 }
 
 /// Prompts for confirmation, and fails unless the user agrees. The line editor reads Ctrl-C as a key, so no thread is

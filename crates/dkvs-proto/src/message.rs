@@ -196,6 +196,7 @@ impl Request {
                 | AdminRequest::Memory
                 | AdminRequest::EvictionGoal(_)
                 | AdminRequest::OldNumbers
+                | AdminRequest::Revoked
                 | AdminRequest::Lag,
             ) => false,
             Self::Admin(
@@ -208,6 +209,7 @@ impl Request {
                 | AdminRequest::Recover { .. }
                 | AdminRequest::ExplainRegister { .. }
                 | AdminRequest::RecoverRegisters { .. }
+                | AdminRequest::Revoke(_)
                 | AdminRequest::Renumber { .. },
             ) => true,
         }

@@ -281,6 +281,7 @@ fn requests() -> Vec<(Role, Request)> {
         change,
         commit,
         commit_for,
+        Action::ChangeAbove { command: "".into(), condition: Condition::Always, stamp, above: 0 },
         Action::Reserve { op, hold_ms: 1 },
         Action::ReserveStored { op, hold_ms: 1 },
         Action::ReserveLong { op, hold_ms: 1 },
@@ -323,6 +324,7 @@ fn requests() -> Vec<(Role, Request)> {
         Request::Client(ClientRequest::ReadMany(many)),
         Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Address)),
         Request::Admin(AdminRequest::Ring),
+        Request::Admin(AdminRequest::Revoked),
         Request::Admin(AdminRequest::Scan { after: None, len_max: 1 }),
     ];
     let admin = [
@@ -339,6 +341,7 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Memory,
         AdminRequest::EvictionGoal(16),
         AdminRequest::OldNumbers,
+        AdminRequest::Revoke(Vec::new()),
         AdminRequest::Renumber { epoch, numbering: Numbering::Bundles },
         AdminRequest::Cluster.aware(),
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
@@ -472,6 +475,7 @@ fn place(request: &Request) -> usize {
                 Action::ReserveStored { .. } => 62,
                 Action::CommitFor { .. } => 70,
                 Action::ReserveLong { .. } => 71,
+                Action::ChangeAbove { .. } => 88,
             },
         },
         Request::Admin(request) => match request {
@@ -497,6 +501,8 @@ fn place(request: &Request) -> usize {
             AdminRequest::EvictionGoal(_) => 82,
             AdminRequest::OldNumbers => 85,
             AdminRequest::Renumber { .. } => 86,
+            AdminRequest::Revoked => 89,
+            AdminRequest::Revoke(_) => 90,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -567,7 +573,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=87), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=90), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

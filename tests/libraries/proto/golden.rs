@@ -796,8 +796,8 @@ fn every_message_has_a_vector() {
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 26),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 11),
         ("replica_answer", Kind::ReplicaAnswer, "", 19),
-        ("admin_request", Kind::AdminRequest, "", 19),
-        ("admin_answer", Kind::AdminAnswer, "", 19),
+        ("admin_request", Kind::AdminRequest, "", 21),
+        ("admin_answer", Kind::AdminAnswer, "", 20),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

@@ -1,10 +1,11 @@
-//! A client whose clock is wrong. The tests set the clocks of all servers instead, which comes to the same.
+//! Wrong clocks. For that of a client, the tests set the clocks of all servers instead, which comes to the same.
 
 use std::time::UNIX_EPOCH;
 
 use dkvs_tests::Plan;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::backup::restore_helpers::{changes, state};
 use crate::helpers::cluster::{Cluster, client, ran};
 use crate::redis_import::tier2::Redis;
 
@@ -58,6 +59,54 @@ fn an_import_of_a_file_a_backup_and_a_restore_go_by_the_time_of_the_cluster() {
         assert_eq!(changed.run("restore --json --yes all.gz").json()["deleted"]["keys"], 0);
         assert_sessions_live(&changed, now);
     }
+}
+
+#[test]
+fn a_backup_from_clocks_that_were_a_year_ahead_comes_back_with_higher_versions() {
+    let saved = cluster_at(local_time() + 365 * 86_400_000);
+    let members: Vec<String> = (0..2_000).map(|number| format!("member-{number}")).collect();
+    let lines = [
+        json!({"key": "plain", "value": "v"}),
+        json!({"key": "merging", "type": "set", "elements": ["a"]}),
+        json!({"partition": "room", "sort": "1", "value": "v"}),
+        json!({"db": 1, "key": "orders", "value": "7"}),
+        json!({"db": 1, "key": "long", "value": "v".repeat(100_000)}),
+        json!({"db": 1, "key": "large", "type": "set", "elements": members}),
+        json!({"db": 16, "key": "bundled", "value": "v"}),
+    ];
+    saved.file("lines", lines.map(|line| format!("{line}\n")).concat().as_bytes());
+    saved.run_all(&["import lines", "backup all.gz"]);
+    let version = |cluster: &Cluster| cluster.run("register get --json orders").json()["version"].as_u64();
+    // A server replaces the time of a write that is ahead of its clock.
+    let values = |cluster: &Cluster| -> Vec<Value> {
+        let without_time = |line: String| {
+            let mut line: Value = serde_json::from_str(&line).expect("JSON");
+            line["written"].take();
+            line
+        };
+        state(cluster).into_iter().map(without_time).collect()
+    };
+
+    for command in ["restore all.gz", "import all.gz"] {
+        let cluster = Cluster::start();
+        cluster.file("all.gz", &saved.read("all.gz"));
+        assert_eq!(changes(&cluster.run("restore --json --dry-run all.gz")), [7, 0, 0]);
+        cluster.run_all(&[command]);
+        assert_eq!(values(&cluster), values(&saved), "{command}");
+        assert!(version(&cluster) > version(&saved), "{command}");
+
+        cluster.run_all(&["backup later.gz", "register add orders", "register delete long"]);
+        assert_eq!(changes(&cluster.run("restore --json --yes later.gz")), [1, 1, 0]);
+        assert_eq!(changes(&cluster.run("restore --json all.gz")), [0, 0, 0]);
+    }
+}
+
+#[test]
+fn a_backup_from_clocks_that_were_reset_to_1970_comes_back() {
+    let saved = cluster_at(86_400_000);
+    saved.run_all(&["put session ada --ttl 10m", "put user ada", "backup all.gz"]);
+    let restored = Cluster::start().run_with_stdin("restore --json -", &saved.read("all.gz"));
+    assert_eq!((changes(&restored), restored.json()["expired"].as_u64()), ([1, 0, 0], Some(1)));
 }
 
 #[test]

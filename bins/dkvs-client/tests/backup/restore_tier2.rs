@@ -121,8 +121,54 @@ fn expired_keys_stay_gone_and_versions_never_go_back() {
         assert_eq!(restore(json!({"db": 1, "key": "lock", "value": "me", "version": ahead})).code, 0);
         assert!(cluster.run("register get --json lock").json()["version"].as_u64() > Some(ahead));
     }
-    restore(json!({"db": 1, "key": "lock", "value": "me", "version": now * 2_000}))
-        .says(4, "versions never go back");
+}
+
+#[test]
+fn a_dry_run_refuses_the_version_that_the_restore_refuses() {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() * 1_000_000;
+    let older = Cluster::start_configured(1, 1, pairs(1), |config| config.protocol = 19);
+    let newer = Cluster::start_with(1, 1, pairs(1));
+    for (cluster, version, reason) in [(older, 2 * now, "upgrade all servers"), (newer, 1 << 53, "too high")]
+    {
+        cluster
+            .file("file", &export_of(&[json!({"db": 1, "key": "lock", "value": "me", "version": version})]));
+        for option in ["--dry-run", "--yes"] {
+            cluster.run(&format!("restore file {option}")).says(4, reason);
+        }
+        cluster.run("keys").is(0, "key000000\n", "");
+    }
+}
+
+#[test]
+fn each_option_that_matches_no_key_is_named_and_nothing_changes() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.redis(&["SELECT 16", "SET cart:17 milk", "SET gone soon"]);
+    cluster.run_all(&["put plain old", "item put room 1 old", "register set count old", "backup all.gz"]);
+    cluster.redis(&["SELECT 16", "SET cart:17 bad", "DEL gone", "SET extra new"]);
+    cluster.run_all(&["put plain bad", "put new v"]);
+    let before = state(&cluster);
+    for (options, unmatched) in [
+        ("--db 16 --key cart:17 --key cart:l8", "--key cart:l8 with --db 16"),
+        ("--db 16 --key cart:17 --key plain", "--key plain with --db 16"),
+        ("--key a --key plain --key b", "--key a, --key b"),
+        ("--key plain --prefix kart:", "--prefix kart:"),
+        ("--key plane --prefix cart:", "--key plane"),
+        ("--db 17", "--db 17"),
+    ] {
+        for mode in ["--dry-run", "--yes"] {
+            cluster
+                .run(&format!("restore all.gz {options} {mode}"))
+                .says(4, &format!("matches {unmatched}. "));
+        }
+    }
+    for options in ["--prefix kart: --prefix cart:", "--db 17 --db 16"] {
+        cluster.run(&format!("restore all.gz --yes {options}")).is_usage_error("is given several times");
+    }
+    assert_eq!(state(&cluster), before);
+
+    let all =
+        "--key plain --key new --key room --key count --key gone --key extra --key cart:17 --prefix cart:";
+    assert_eq!(changes(&cluster.run(&format!("restore all.gz --yes --json {all}"))), [1, 2, 2]);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod clock;
 mod listing;
 mod pipeline;
+mod revoked;
 mod window;
 mod write;
 
@@ -18,9 +19,11 @@ pub(crate) use self::clock::{Clock, UNKNOWN_TIME};
 pub(crate) use self::listing::ListedKeys;
 pub use self::listing::PARTITIONS;
 pub(crate) use self::pipeline::{KeyJob, Pipeline};
+pub(crate) use self::revoked::names_in_words;
 pub(crate) use self::window::Window;
 pub(crate) use self::write::{
-    change_for, create_collection, has_live, put, put_in_run, set, set_in_run, store_collection, values_len,
+    change_for, check_version, create_collection, has_live, put, put_in_run, set, set_in_run,
+    store_collection, values_len,
 };
 use crate::error::{Error, is_transient};
 

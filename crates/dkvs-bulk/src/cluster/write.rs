@@ -6,6 +6,8 @@
 use dkvs::register::{self, Change, Kind, Register};
 use dkvs::{Bytes, Got, Position, Put, WallMs};
 use dkvs_commands::{Command, Reply};
+use dkvs_core::membership::features::CHANGE_ABOVE_PROTOCOL;
+use dkvs_core::register::state::{ABOVE_MAX, time_at};
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::NewValue;
 
@@ -16,6 +18,9 @@ use crate::large::Payload;
 
 /// The longest value in a run. A longer value gains nothing from batching.
 const RUN_VALUE_LEN_MAX: usize = 32 << 10;
+
+/// How far a version may be ahead for servers before [`CHANGE_ABOVE_PROTOCOL`]: the default of `clock_skew_max_ms`.
+const OLDER_AHEAD_MS_MAX: u64 = 60_000;
 
 /// Converts a line of a file to a change in a run. `None` if it has to be written alone.
 pub(crate) fn change_for(key: &Bytes, holds: &Holds, name: Option<u128>) -> Option<RunChange> {
@@ -113,6 +118,24 @@ pub(crate) async fn set(
         Some(expires) => set.expires_at(expires),
         None => set,
     })
+}
+
+/// Refuses a version that the cluster cannot exceed. It sends nothing, so a plan finds the same as the write.
+pub(crate) fn check_version(cluster: &Cluster, version: u64) -> Result<(), Error> {
+    if version > ABOVE_MAX {
+        return Err(Error::refusal(format!(
+            "its version {version} is too high for any register: remove \"version\" from its line"
+        )));
+    }
+    let ahead = version.saturating_sub(time_at(cluster.timestamp()));
+    let is_upgraded = cluster.client.ring().features().speaks(CHANGE_ABOVE_PROTOCOL);
+    if ahead > time_at(OLDER_AHEAD_MS_MAX) && !is_upgraded {
+        return Err(Error::refusal(format!(
+            "its version {version} is a time {} s from now, which servers before 0.7.0 refuse: upgrade all servers",
+            ahead / time_at(1_000)
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) fn has_live(got: &Got) -> bool {

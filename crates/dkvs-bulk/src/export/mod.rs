@@ -7,6 +7,7 @@ mod read;
 mod resume;
 mod target;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
@@ -35,6 +36,8 @@ pub struct Export {
     is_of_server: bool,
     /// A time before the first read.
     started: WallMs,
+    /// The names of the revoked clients.
+    revoked: BTreeSet<String>,
 }
 
 #[derive(Default, Serialize)]
@@ -64,7 +67,8 @@ impl Export {
         if has_item_copies(&cluster).await? {
             sections.push(Section::Items);
         }
-        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, started })
+        let revoked = BTreeSet::new();
+        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, started, revoked })
     }
 
     /// Prepares an export of the whole cluster. If `accepts_minority` is set and there is no majority, registers are
@@ -98,7 +102,8 @@ impl Export {
         }
         sections.extend(databases.iter().flatten().copied().map(Section::Registers));
         let registers_left_out = databases.is_none();
-        Ok(Self { cluster, sections, registers_left_out, is_of_server: false, started })
+        let revoked = cluster.revoked().await?;
+        Ok(Self { cluster, sections, registers_left_out, is_of_server: false, started, revoked })
     }
 
     /// Writes the export to stdout. On a terminal the progress bar is hidden, because the lines appear there.
@@ -160,6 +165,7 @@ impl Export {
             with_bundles: !self.registers_left_out && self.cluster.client.has_registers(),
             // The client of a single server has a ring of its own, which says nothing about the numbering.
             redis_db0: header.redis_db0.filter(|_| !self.is_of_server),
+            revoked: self.revoked.clone(),
             ..header
         }
     }

@@ -92,7 +92,10 @@ pub(super) fn resume_point(
 /// resumed export leaves out.
 fn describes_rest(first: &Header, rest: &Header) -> bool {
     let scope = |it: &Header| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
-    first.format >= rest.format && scope(first) == scope(rest) && first.redis_db0 == rest.redis_db0
+    first.format >= rest.format
+        && scope(first) == scope(rest)
+        && first.redis_db0 == rest.redis_db0
+        && first.revoked == rest.revoked
 }
 
 /// Finds the ends of a file's lines, from the last to the first. A partition may be far larger than the memory.
@@ -196,6 +199,7 @@ mod tests {
         for first in [
             Header { with_bundles: true, ..ours() },
             Header { may_lack_keys: true, ..ours() },
+            Header { revoked: ["shop".into()].into(), ..ours() },
             Header { redis_db0: Some("own".into()), ..ours() },
         ] {
             let mut content = line::start(&first);

@@ -3,6 +3,8 @@
 //! From format 7 on, a line names its database as the new numbering does, whichever numbering its cluster has. Earlier
 //! formats have stored numbers, and so do lines without a header.
 
+use std::collections::BTreeSet;
+
 use dkvs::{Numbering, Ring, WallMs};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering::{Db0, QUORUM_KEYS};
@@ -52,6 +54,9 @@ pub(crate) struct Header {
     /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) redis_db0: Option<String>,
+    /// The names of the clients that the cluster had revoked. Files before release 0.7.0 have none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) revoked: BTreeSet<String>,
     /// Whether the line is in the middle of an export, and only raises its format. Earlier releases wrote such a line
     /// before the first stream.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -12,12 +12,11 @@
 use dkvs::register::{self, RegisterError};
 use dkvs::{Bytes, Context, Version};
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::register::state::time_at;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
 
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
-use crate::cluster::{Cluster, KeyJob, change_for, create_collection, has_live, put, set};
+use crate::cluster::{Cluster, KeyJob, change_for, check_version, create_collection, has_live, put, set};
 use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling, number_of};
 use crate::has_expired;
@@ -160,10 +159,12 @@ fn no_siblings() -> Error {
 
 async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Result<Added, Error> {
     let RegisterLine { db, kind, value, version, expires, .. } = line;
-    let now = cluster.timestamp();
     if has_expired(expires, cluster.now()) {
         return Ok(Added::Expired);
     }
+    // Until its servers have met, the cluster's protocol is unknown.
+    cluster.retry(|| cluster.require_bundles()).await?;
+    check_version(cluster, version)?;
     let register = cluster.client.register(db, key.clone());
     // This read saves an upload: `if_absent` would fail only after it.
     if matches!(value, Payload::Large(_)) && cluster.retry(|| fetch(&register)).await?.is_some() {
@@ -172,14 +173,6 @@ async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Res
     let write = async || match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
         Ok(_) => Ok(Added::Register),
         Err(RegisterError::Conflict { .. }) => Ok(Added::Taken),
-        // The server's own message would blame the client's clock.
-        Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now) => {
-            let seconds = (version - time_at(now)) / time_at(1_000);
-            Err(Error::refusal(format!(
-                "its version {version} is a time {seconds} s from now: import it then, or remove \"version\" from \
-                 its line"
-            )))
-        }
         Err(error) => Err(Error::from(error)),
     };
     cluster.retry(write).await

@@ -12,9 +12,11 @@ use serde::Serialize;
 use self::add::{AddJob, Added, add_bundle};
 use crate::Report;
 use crate::bundle::{BundleLines, IncomingBundle};
-use crate::cluster::{Cluster, Pipeline};
+use crate::cluster::{Cluster, Pipeline, names_in_words};
 use crate::error::{Error, InputError, REFUSED_SHOWN, is_refusal};
-use crate::format::{Block, Holds, Input, Joiner, Line, check_names, number_of, read_blocks, trimmed};
+use crate::format::{
+    Block, Header, Holds, Input, Joiner, Line, check_names, number_of, read_blocks, trimmed,
+};
 use crate::large::Keep;
 use crate::numbers::note_number;
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, one_line};
@@ -99,7 +101,10 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
                 line => match read_line(&mut joiner, &mut bundles, &mut numbers, line, values.take()).await {
-                    Ok(Some(Line::Start { .. })) => {
+                    Ok(Some(Line::Start(header))) => {
+                        if let Some(reason) = revives_clients(cluster, &header).await? {
+                            break 'file Some((number, reason));
+                        }
                         starts += 1;
                         continue;
                     }
@@ -161,6 +166,19 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
         )));
     }
     Ok(Imported { ok: imported.refused == 0, seconds: begun.elapsed().as_secs_f64(), numbers, ..imported })
+}
+
+/// Why the file's keys would become readable for revoked clients, if they would. An import asks no question, so it
+/// leaves the revocation, which is final, to the operator.
+async fn revives_clients(cluster: &Cluster, header: &Header) -> Result<Option<String>, Error> {
+    let names = cluster.unrevoked(&header.revoked).await?;
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "its cluster has revoked {}, and this one has not: add them to the setting revoked, or use 'restore'. If \
+             this cluster has another key, remove \"revoked\" from the line",
+            names_in_words(&names)
+        )
+    }))
 }
 
 /// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle. Adds the line's

@@ -50,6 +50,7 @@ impl Restore {
                 && self.has(Section::Registers(line.db))
                 && self.selection.has(&name.key)
             {
+                tally.matches.add(&self.selection, &name.key);
                 lines.push(name.key, line).await.map_err(|error| error.into_error(bad))?;
                 keys += 1;
             }
@@ -121,6 +122,7 @@ impl Restore {
             {
                 patch.push(key.clone(), value).await?;
             }
+            tally.matches.add(&self.selection, &key);
             tally.count(Name::new(Section::Registers(saved.db), key), effect);
             Ok(())
         };

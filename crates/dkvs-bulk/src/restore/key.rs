@@ -12,14 +12,13 @@ use std::cmp::Reverse;
 
 use dkvs::register::{self, Register, RegisterError};
 use dkvs::{Bytes, Context};
-use dkvs_core::register::state::time_at;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
 
 use super::compare::{self, Effect};
 use super::merge::Pair;
 use crate::cluster::{
-    Cluster, KeyJob, change_for, create_collection, put, set, store_collection, values_len,
+    Cluster, KeyJob, change_for, check_version, create_collection, put, set, store_collection, values_len,
 };
 use crate::error::Error;
 use crate::format::{Content, Holds, Name, RegisterLine, Sibling};
@@ -178,10 +177,17 @@ impl Visit<'_> {
         let found = if self.may_exist { cluster.retry(|| find(&register, wanted)).await? } else { None };
         self.len += found.as_ref().map_or(0, |found| found.read_len);
         let effect = compare::of_register(saved.as_ref(), found.as_ref(), cluster.now());
+        // Versions only grow, so a register that has reached the backup's version needs no bound.
+        let reached = found.map_or(0, |found| found.stored.version);
+        let above =
+            saved.as_ref().map(|saved| saved.version).filter(|version| *version > reached).unwrap_or(0);
+        if matches!(effect, Effect::Add | Effect::Replace) {
+            check_version(cluster, above)?;
+        }
         match (self.pass, effect, saved) {
             (Pass::Plan, ..) | (_, Effect::Same | Effect::Gone | Effect::Kept, _) => Ok(effect),
             (_, Effect::Add | Effect::Replace, Some(saved)) => {
-                Ok(if self.set(&register, &saved).await? { effect } else { Effect::Kept })
+                Ok(if self.set(&register, &saved, above).await? { effect } else { Effect::Kept })
             }
             (_, Effect::Delete, _) | (_, _, None) => {
                 let delete = register.delete().id(cluster.client.operation_id());
@@ -192,12 +198,12 @@ impl Visit<'_> {
     }
 
     /// Returns false if the pass only adds, and the register has a value.
-    async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, Error> {
-        let RegisterLine { kind, ref value, version, expires, .. } = *saved;
+    async fn set(&self, register: &Register, saved: &RegisterLine, above: u64) -> Result<bool, Error> {
+        let RegisterLine { kind, ref value, expires, .. } = *saved;
         // The id is created lazily: it contains a timestamp, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| self.cluster.client.operation_id());
         let write = async || {
-            let set = set(register, kind, value, expires).await?.above(version).id(*id);
+            let set = set(register, kind, value, expires).await?.above(above).id(*id);
             let set = if self.pass == Pass::Fill { set.if_absent() } else { set };
             match set.await {
                 Ok(_) => Ok(true),
@@ -205,14 +211,6 @@ impl Visit<'_> {
                 Err(error) => Err(Error::from(error)),
             }
         };
-        match (self.cluster.retry(write).await, version.checked_sub(time_at(self.cluster.timestamp()))) {
-            // The server's own message would blame the client's clock.
-            (Err(Error::Cluster(dkvs::Error::Refused { .. })), Some(ahead)) => Err(Error::refusal(format!(
-                "its version {version} is a time {} s from now, and versions never go back: check the clocks, or \
-                 restore it then",
-                ahead / time_at(1_000)
-            ))),
-            (ended, _) => ended,
-        }
+        self.cluster.retry(write).await
     }
 }

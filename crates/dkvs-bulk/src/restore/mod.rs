@@ -6,6 +6,8 @@
 
 mod archive;
 
+mod selection;
+
 mod merge;
 
 mod compare;
@@ -16,13 +18,15 @@ mod bundle;
 
 mod numbering;
 
+mod revoked;
+
 mod tally;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dkvs::Numbering;
 use dkvs::register::DATABASES;
-use dkvs::{Bytes, Numbering};
 use dkvs_core::item::ItemName;
 use dkvs_core::numbering::NoDatabase;
 use dkvs_driver::listing::Listing;
@@ -32,20 +36,13 @@ pub use self::key::Pass;
 use self::key::RestoreJob;
 use self::merge::{Merge, Pair};
 use self::numbering::change_in_words;
+pub use self::selection::Selection;
 use self::tally::Tally;
 use crate::cluster::{Cluster, Pipeline};
 use crate::error::Error;
-use crate::format::{Contents, Input, Section};
+use crate::format::{Contents, Input, Name, Section};
 use crate::terminal::{Progress, grouped, note, until_ctrl_c};
 use crate::verify::{MAY_LACK_KEYS, Summary};
-
-/// The keys to restore. Without a prefix and names, these are all.
-pub struct Selection {
-    pub prefix: Option<Bytes>,
-    pub names: BTreeSet<Bytes>,
-    /// The number that a database had in the file's cluster.
-    pub number: Option<u8>,
-}
 
 /// A verified file, and the cluster that it is restored to.
 pub struct Restore {
@@ -53,22 +50,11 @@ pub struct Restore {
     /// The only section to restore, if the user has named a database.
     only: Option<Section>,
     new_numbering: Option<Numbering>,
+    /// The revoked names of the file that the cluster still accepts.
+    new_revoked: BTreeSet<String>,
     archive: Archive,
     summary: Summary,
     cluster: Cluster,
-}
-
-impl Selection {
-    /// Whether it has only some keys of each database.
-    fn is_partial(&self) -> bool {
-        self.prefix.is_some() || !self.names.is_empty()
-    }
-
-    fn has(&self, key: &[u8]) -> bool {
-        !self.is_partial()
-            || self.prefix.as_ref().is_some_and(|prefix| key.starts_with(prefix))
-            || self.names.contains(key)
-    }
 }
 
 impl Restore {
@@ -87,8 +73,15 @@ impl Restore {
                 .bad("it was made without bundles and registers, so --db has nothing to restore")
                 .into());
         }
-        let mut restore =
-            Self { selection, only, new_numbering: None, archive, summary, cluster: cluster.await? };
+        let mut restore = Self {
+            selection,
+            only,
+            new_numbering: None,
+            new_revoked: BTreeSet::new(),
+            archive,
+            summary,
+            cluster: cluster.await?,
+        };
         // This also replaces the view of an empty server, by which the cluster would have no items or bundles.
         restore.cluster.try_learn_time().await;
         restore.check_registers().await?;
@@ -96,6 +89,7 @@ impl Restore {
         restore.check_bundles().await?;
         restore.new_numbering = restore.choose_numbering().await?;
         restore.check_numbers().await?;
+        restore.new_revoked = restore.choose_revoked().await?;
         restore.remark();
         Ok(restore)
     }
@@ -105,11 +99,7 @@ impl Restore {
         let mut plan = Tally::default();
         until_ctrl_c(self.walk(Pass::Plan, &mut plan)).await?;
         plan.check_none_refused()?;
-        if plan.keys() == 0 && (self.selection.is_partial() || self.only.is_some()) {
-            return Err(Error::NotChanged(
-                "no key of the file or the cluster matches: check --key, --prefix and --db".into(),
-            ));
-        }
+        self.selection.check_matched(&plan.matches)?;
         Ok(plan)
     }
 
@@ -133,17 +123,24 @@ impl Restore {
         if let Some(numbering) = self.new_numbering {
             text += &format!("\n{}", change_in_words(numbering));
         }
+        if let Some(names) = self.new_revoked() {
+            text += &format!("\nIt will first revoke {names} for good, which needs the role admin.");
+        }
         text
     }
 
     pub fn json(&self, tally: &Tally, is_dry_run: bool, time: Duration) -> serde_json::Value {
         let mut json = tally.json(self.numbering(), is_dry_run, time);
         json["new_redis_db0"] = self.new_numbering.map(Numbering::name).into();
+        json["new_revoked"] = self.new_revoked.iter().cloned().collect();
         json
     }
 
-    /// Changes the keys and the numbering, in the order that leaves no key without a number.
+    /// Makes the changes in the order that shows no key to a revoked client, and leaves none without a number.
     async fn change(&self, pass: Pass, done: &mut Tally) -> Result<(), Error> {
+        if !self.new_revoked.is_empty() {
+            self.cluster.revoke(&self.new_revoked).await?;
+        }
         if self.new_numbering == Some(Numbering::Bundles) {
             self.renumber(Numbering::Bundles).await?;
         }
@@ -206,8 +203,9 @@ impl Restore {
             Section::Items => header.may_lack_keys || !header.with_items,
             Section::Registers(_) => false,
         };
-        let key = ItemName::of(&name.key).map_or(&name.key[..], |item| item.partition_key);
-        self.has(name.section()) && self.selection.has(key) && (saved.is_some() || !may_be_missed)
+        self.has(name.section())
+            && self.selection.has(selected_by(name))
+            && (saved.is_some() || !may_be_missed)
     }
 
     /// The sections to list: those that may have keys and that the restore covers, in the order of the file.
@@ -241,7 +239,10 @@ impl Restore {
                 biased;
                 Some((name, outcome)) = pipeline.next() => tally.add(name, outcome, numbering, &progress)?,
                 pair = merge.next(), if !is_merged && has_capacity => match pair? {
-                    Some(pair) if self.covers(&pair) => pipeline.push(RestoreJob::new(pair, pass)),
+                    Some(pair) if self.covers(&pair) => {
+                        tally.matches.add(&self.selection, selected_by(&pair.name));
+                        pipeline.push(RestoreJob::new(pair, pass));
+                    }
                     Some(_) => {}
                     None => {
                         is_merged = true;
@@ -254,6 +255,11 @@ impl Restore {
         }
         Box::pin(self.walk_bundles(merge, pass, tally, &mut progress)).await
     }
+}
+
+/// What `--key` and `--prefix` are compared with: the key, or the partition key of an item.
+fn selected_by(name: &Name) -> &[u8] {
+    ItemName::of(&name.key).map_or(&name.key[..], |item| item.partition_key)
 }
 
 /// The section that `--db` selects.

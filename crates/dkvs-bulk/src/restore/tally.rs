@@ -7,6 +7,7 @@ use dkvs_core::item::ItemName;
 use serde_json::json;
 
 use super::compare::Effect;
+use super::selection::Matches;
 use crate::error::{Error, REFUSED_SHOWN, is_refusal};
 use crate::format::{Name, name_json};
 use crate::terminal::{Progress, counted, escaped, grouped, wrapped};
@@ -28,6 +29,7 @@ pub struct Tally {
     /// The number of keys that keep a value which another client wrote during the restore.
     kept: u64,
     refused: u64,
+    pub(super) matches: Matches,
 }
 
 /// The keys with one kind of change.

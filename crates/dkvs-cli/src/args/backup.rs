@@ -46,7 +46,8 @@ or --prefix, all other keys stay as they are, and their programs may go on.
 
 A restore of everything gives the Redis databases the numbers that they had in
 the backup. If that changes the cluster's numbering, the restore says so, and
-needs the role admin.
+needs the role admin. So does a restore that finds revoked names in the backup
+which the cluster still accepts: it revokes them before it writes a key.
 
 Examples:
   dkvs-client restore monday.gz --dry-run
@@ -66,10 +67,10 @@ pub(crate) struct RestoreOp {
     pub(crate) names: Vec<Bytes>,
     /// Restore only the keys and partition keys that start with these bytes
     #[arg(long, value_parser = bytes())]
-    pub(crate) prefix: Option<Bytes>,
+    pub(crate) prefix: Vec<Bytes>,
     /// Restore only the database that had this number in the backup
     #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
-    pub(crate) db: Option<u8>,
+    pub(crate) db: Vec<u8>,
     /// Only say what would be added, replaced and deleted
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -1,6 +1,7 @@
 //! `status`: the health of each server. A *problem* makes the cluster unhealthy and fails the command, and a *remark*
 //! is a detail on stderr. A server *votes* if it takes part in Paxos for registers.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,9 @@ use dkvs::{
     Client, Health, HealthState, Liveness, MemoryReport, MemorySource, Ring, ServerHealth, ServerName, Status,
 };
 use dkvs_bulk::terminal::{counted, grouped, note, one_line};
+use dkvs_core::membership::features::REVOKED_NAMES_PROTOCOL;
 use dkvs_json::{DatacenterJson, ServerJson, secret_in_use};
+use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -69,6 +72,8 @@ struct StatusJson {
     change: Option<String>,
     has_registers: bool,
     redis_db0: &'static str,
+    /// The names of the revoked clients; `None` if no server has told them.
+    revoked: Option<BTreeSet<String>>,
     bundles: Vec<BundleStatus>,
     datacenters: Vec<DatacenterJson>,
     servers: Vec<ServerJson>,
@@ -93,6 +98,7 @@ pub(super) async fn run(
     let Answers { ring, reports, registers, bundled, change } = answers;
     let numbering = client.numbering();
     let bundles = bundles::ask_all(client, &ring, &bundled).await;
+    let revoked = revoked(client, &ring, &reports).await;
     let mut problems = problems(&ring, &reports);
     if problems.is_empty() {
         problems.extend(unsettled);
@@ -117,6 +123,9 @@ pub(super) async fn run(
             datacenters::write_table(&ring, &datacenters, out)?;
             registers::write_table(&ring, &registers, &bundled, numbering, out)?;
             bundles::write_table(&bundles, out)?;
+            if let Some(names) = revoked.filter(|names| !names.is_empty()) {
+                out.text(format_args!("\nrevoked: {}\n", one_line(&Vec::from_iter(names).join(", "))))?;
+            }
             out.finish()?;
             for (name, report) in &rows {
                 remark_on(&ring, name, report);
@@ -150,6 +159,7 @@ pub(super) async fn run(
                 change,
                 has_registers,
                 redis_db0,
+                revoked,
                 bundles,
                 datacenters,
                 servers,
@@ -299,6 +309,16 @@ pub(super) async fn ask_all(client: &Client) -> Answers {
     let registers = registers::ask_all(client, &ring, &reports).await;
     let bundled = bundles::count_keys(client, &ring, &registers).await;
     Answers { ring, reports, registers, bundled, change }
+}
+
+/// The names that any member has revoked. `None` if none tells them, as before all servers are upgraded.
+async fn revoked(client: &Client, ring: &Ring, reports: &[ServerHealth]) -> Option<BTreeSet<String>> {
+    if !ring.features().speaks(REVOKED_NAMES_PROTOCOL) {
+        return None;
+    }
+    let members = names(ring).zip(reports).filter(|(_, report)| member(report).is_some());
+    let answers = join_all(members.map(|(name, _)| client.driver().revoked_at(name))).await;
+    answers.into_iter().flatten().map(Option::unwrap_or_default).reduce(|all, names| &all | &names)
 }
 
 fn status_row(

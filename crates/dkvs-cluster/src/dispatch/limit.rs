@@ -77,6 +77,7 @@ pub(super) fn confine(limit: DatabaseLimit, numbering: Numbering, request: &Requ
 fn has_pages(action: &Action) -> bool {
     match action {
         Action::Change { command, .. }
+        | Action::ChangeAbove { command, .. }
         | Action::Commit { command, .. }
         | Action::CommitFor { command, .. } => {
             matches!(Command::decode(command), Some(Command::Graft(_)))

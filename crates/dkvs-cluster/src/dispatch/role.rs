@@ -28,6 +28,8 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
         | Request::Admin(
             AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring) | AdminRequest::Scan { .. },
         ) => Role::Read,
+        // A backup has the revoked names, and needs only the role read.
+        Request::Admin(AdminRequest::Revoked) => Role::Read,
         Request::Client(
             ClientRequest::Put(_)
             | ClientRequest::ScopedPut(..)
@@ -53,6 +55,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             let needed = |order: &Order| match order.action {
                 Action::Read(_) => Role::Read,
                 Action::Change { .. }
+                | Action::ChangeAbove { .. }
                 | Action::Commit { .. }
                 | Action::CommitFor { .. }
                 | Action::Reserve { .. }
@@ -80,6 +83,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | AdminRequest::ExplainRegister { .. }
             | AdminRequest::RecoverRegisters { .. }
             | AdminRequest::Renumber { .. }
+            | AdminRequest::Revoke(_)
             | AdminRequest::OldNumbers,
         ) => Role::Admin,
         Request::Replica(_) => Role::Server,

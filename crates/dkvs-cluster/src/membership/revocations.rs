@@ -1,12 +1,13 @@
 //! Makes the revocation of a client hold for the whole cluster.
 //!
-//! The revoked names are a grow-only set. A server adds those of its settings, stores the set, and merges it with its
-//! peers' sets: at once when it has grown, and now and then for a peer that has lost some.
+//! The revoked names are a grow-only set. A server adds those of its settings and those that a restore brings, stores
+//! the set, and merges it with its peers' sets: at once when it has grown, and now and then for a peer that has lost some.
 //!
 //! ```text
-//!   settings, SIGHUP ──> Keys <──> Ask::Revoked <──> the peers' Keys
-//!                         ├──> the note on the disk, which the next start reads
-//!                         └──> the endpoint and the front ends, which cut the client off
+//!   settings, SIGHUP, restore ──> Keys <──> Ask::Revoked <──> the peers' Keys
+//!                                  ├──> the note on the disk, which the next start reads
+//!                                  ├──> backups and `status`
+//!                                  └──> the endpoint and the front ends, which cut the client off
 //! ```
 //! Invariants:
 //! - A server takes names only from a disk that its view lists, or together with a view that it adopts. So a leftover
@@ -27,6 +28,8 @@ use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::join::join_all_local;
+use dkvs_proto::message::Refusal;
+use dkvs_proto::message::admin::RevokedReport;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, Revoked, RevokedName};
 use dkvs_replica::ReplicaError;
 use futures::StreamExt;
@@ -100,6 +103,25 @@ impl Membership {
     pub(crate) async fn answer_revoked(&self, theirs: Revoked) -> Result<ReplicaAnswer, ReplicaError> {
         self.merge_revoked(theirs);
         Ok(ReplicaAnswer::Revoked(self.own_revoked().await?))
+    }
+
+    /// Tells a client the names. An excluded server refuses, because its names may be those of another cluster.
+    pub(crate) fn report_revoked(&self) -> Result<RevokedReport, Refusal> {
+        self.owners.peers.check()?;
+        let names = self.keys.revoked().into_iter().map(RevokedName).collect();
+        Ok(RevokedReport { has_key: self.keys.has_secrets(), names })
+    }
+
+    /// Adds an administrator's names, and reports the set once it is on the disk.
+    pub(crate) async fn add_revoked(&self, names: Vec<RevokedName>) -> Result<RevokedReport, Refusal> {
+        self.owners.peers.check()?;
+        if !self.keys.has_secrets() {
+            return Err(Refusal::Invalid("a server without a cluster key revokes no names".into()));
+        }
+        let names: Vec<String> = names.into_iter().map(|RevokedName(name)| name).collect();
+        self.keys.revoke(&names).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        self.views.note_revoked(&self.keys.revoked()).await.map_err(ReplicaError::refusal)?;
+        self.report_revoked()
     }
 
     /// Takes the names of the peer on `disk`, whose `view` this server is about to adopt. `None` if that has failed.

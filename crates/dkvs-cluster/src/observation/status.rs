@@ -99,6 +99,14 @@ impl Status {
             AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
             AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await,
             AdminRequest::Renumber { epoch, numbering } => self.membership.renumber(epoch, numbering).await,
+            AdminRequest::Revoked => {
+                self.membership.report_revoked().map_or_else(AdminAnswer::Refused, AdminAnswer::Revoked)
+            }
+            AdminRequest::Revoke(names) => self
+                .membership
+                .add_revoked(names)
+                .await
+                .map_or_else(AdminAnswer::Refused, AdminAnswer::Revoked),
             AdminRequest::OldNumbers => {
                 let are_caches = self.config.eviction.has_low_numbers();
                 AdminAnswer::OldNumbers(OldNumbers { are_caches, ..(self.config.old_numbers)() })

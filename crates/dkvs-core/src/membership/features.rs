@@ -47,6 +47,9 @@ pub const CHANNEL_SCOPES_PROTOCOL: u16 = 20;
 /// The protocol in which front ends share their scripts.
 pub const SHARED_SCRIPTS_PROTOCOL: u16 = 20;
 
+/// The protocol in which a change can exceed a version that lies in the future.
+pub const CHANGE_ABOVE_PROTOCOL: u16 = 20;
+
 /// The protocol in which an administrator can list and add revoked names.
 pub const REVOKED_NAMES_PROTOCOL: u16 = 20;
 

@@ -48,6 +48,9 @@ pub const EXPIRY_GRACE_MS: u64 = 500;
 /// [`EXPIRY_GRACE_MS`] to it.
 pub const NO_TIMEKEEPER: u64 = 0;
 
+/// The highest version that a change may ask to exceed: a time in the year 2246. It leaves 2^48 versions below 2^53.
+pub const ABOVE_MAX: u64 = (1 << 53) - (1 << 48);
+
 /// The hybrid time at the start of a millisecond.
 #[must_use]
 pub fn time_at(wall_ms: WallMs) -> u64 {
@@ -146,6 +149,15 @@ pub struct Stamp {
     pub sent_ms: WallMs,
     /// Whether the command is a retry: another transmission of it may have been applied, or may be applied later.
     pub is_repeated: bool,
+}
+
+impl Stamp {
+    /// The stamp with which a change gets a version above `version`. Versions are times, and each is later than the
+    /// `sent_ms` of its change.
+    #[must_use]
+    pub fn above(self, version: u64) -> Self {
+        Self { sent_ms: self.sent_ms.max(version.div_ceil(1_000)), ..self }
+    }
 }
 
 /// What must hold for a command to run.

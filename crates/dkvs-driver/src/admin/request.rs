@@ -167,6 +167,8 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         | AdminRequest::Recover { .. }
         | AdminRequest::RecoverRegisters { .. }
         | AdminRequest::OldNumbers
+        | AdminRequest::Revoked
+        | AdminRequest::Revoke(_)
         | AdminRequest::Renumber { .. } => false,
     }
 }

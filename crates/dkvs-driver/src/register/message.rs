@@ -38,7 +38,9 @@ impl Driver {
     ) -> oneshot::Receiver<ProposerAnswer> {
         let command_len = match &command.action {
             Action::Change { command, .. } | Action::Read(command) => command.len(),
-            Action::Commit { command, .. } => command.len() + VERSION_LEN,
+            Action::Commit { command, .. } | Action::ChangeAbove { command, .. } => {
+                command.len() + VERSION_LEN
+            }
             Action::CommitFor { command, .. } => command.len() + VERSION_LEN + EFFECT_LEN,
             Action::Reserve { .. }
             | Action::ReserveStored { .. }

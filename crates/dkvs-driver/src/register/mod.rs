@@ -22,9 +22,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use dkvs_commands::{Class, Collection, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::membership::features::CHANGE_ABOVE_PROTOCOL;
 use dkvs_core::numbering::NoNamespace;
 use dkvs_core::register::bundle::{BUNDLES, is_bundle};
-use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_core::register::state::{Condition, time_at};
 use dkvs_core::register::{DATABASES, Kind, Value, name_of};
 use dkvs_proto::message::register::Action;
 use futures::future::BoxFuture;
@@ -233,10 +234,13 @@ impl RegisterDriver {
         self.check()?;
         let mut permit = driver.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let (stamp, _waiting) = driver.stamp(&self.name, id);
-        // Versions are times in microseconds, and the proposer picks one that is later than `sent_ms`. So raising
-        // `sent_ms` to `above`, converted to milliseconds, makes the new version exceed `above`.
-        let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
-        let action = Action::Change { command: command.encode(), condition, stamp };
+        let command = command.encode();
+        let is_ahead = above > time_at(stamp.sent_ms);
+        let action = if is_ahead && driver.snapshot().ring.features().speaks(CHANGE_ABOVE_PROTOCOL) {
+            Action::ChangeAbove { command, condition, stamp, above }
+        } else {
+            Action::Change { command, condition, stamp: stamp.above(above) }
+        };
         let executed = self.submit(action, permit.start, !permit.is_only(), None).await;
         executed.inspect_err(|error| permit.failed(error))?.decided()
     }

@@ -16,6 +16,7 @@ pub use super::explain::{HintReport, KeyReport, SiblingReport, SiblingState};
 use super::health::Health;
 pub use super::memory::{MemoryReport, MemorySource};
 use super::register::{RegisterCounts, RegisterReport, RegistersReport};
+use super::replica::RevokedName;
 use super::view::{LayoutReport, NameReport, ViewReport};
 use crate::wire;
 
@@ -92,6 +93,20 @@ pub enum AdminRequest {
         /// The numbering from now on.
         numbering: Numbering,
     },
+    /// The names of the revoked clients. Needs protocol 20.
+    Revoked,
+    /// Revoke these names too. They are on the server's disk when it answers. Needs protocol 20.
+    Revoke(#[serde(with = "wire::list")] Vec<RevokedName>),
+}
+
+/// The clients that one server refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokedReport {
+    /// Whether the server has a cluster key. Without one it has no credentials, and revokes nothing.
+    pub has_key: bool,
+    /// The names, in lower case.
+    #[serde(with = "wire::list")]
+    pub names: Vec<RevokedName>,
 }
 
 /// What one server does with the Redis databases 0 to 15 of the old numbering.
@@ -165,6 +180,8 @@ impl AdminRequest {
             | Self::Memory
             | Self::EvictionGoal(_)
             | Self::OldNumbers
+            | Self::Revoked
+            | Self::Revoke(_)
             | Self::Renumber { .. } => self,
         }
     }
@@ -229,6 +246,8 @@ pub enum AdminAnswer {
     EvictionGoal(Option<EvictionGoal>),
     /// What still depends on the old numbering at the server.
     OldNumbers(OldNumbers),
+    /// The clients that the server refuses.
+    Revoked(RevokedReport),
 }
 
 /// A server's defaults for requests that choose no scope or quorum.

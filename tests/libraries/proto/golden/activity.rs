@@ -1,14 +1,17 @@
-//! The messages about activity, disks, memory, long steps, abandoned writes and numbering that have test vectors.
+//! The messages about activity, disks, memory, long steps, abandoned writes, numbering and revocations that have test vectors.
 
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource, OldNumbers};
+use dkvs_proto::message::admin::{
+    AdminAnswer, AdminRequest, MemoryReport, MemorySource, OldNumbers, RevokedReport,
+};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{
     AbandonedEvent, AbandonedWrite, BatchId, ForwardOutcome, ForwardedBatch, FrontEndAnswer, FrontEndAsk,
     HeldUpDatabase, HeldUpNotice, LongStepReport,
 };
+use dkvs_proto::message::replica::RevokedName;
 use dkvs_proto::message::{Answer, Request};
 
 use super::{Golden, answer, request};
@@ -46,6 +49,8 @@ pub(super) fn messages() -> Vec<Golden> {
     let old_numbers = OldNumbers { followed: Numbering::Bundles, are_used: true, are_caches: false };
     let renumber =
         |name, numbering| request(name, Request::Admin(AdminRequest::Renumber { epoch: 5, numbering }));
+    let names = vec![RevokedName("eve".into())];
+    let revoked = RevokedReport { has_key: true, names: names.clone() };
     let id = BatchId { origin: 1, number: 2 };
     let batch = ForwardedBatch { db: 32, id, scripts: vec!["a".into()], transactions: vec!["b".into()] };
     let ran = ForwardOutcome::Ran { results: "a".into(), is_shared: true };
@@ -68,6 +73,9 @@ pub(super) fn messages() -> Vec<Golden> {
         answer("admin_answer/memory", Answer::Admin(AdminAnswer::Memory(Some(memory)))),
         request("admin_request/eviction_goal", Request::Admin(AdminRequest::EvictionGoal(17))),
         answer("admin_answer/eviction_goal", Answer::Admin(AdminAnswer::EvictionGoal(Some(goal)))),
+        request("admin_request/revoked", Request::Admin(AdminRequest::Revoked)),
+        request("admin_request/revoke", Request::Admin(AdminRequest::Revoke(names))),
+        answer("admin_answer/revoked", Answer::Admin(AdminAnswer::Revoked(revoked))),
         request("admin_request/old_numbers", Request::Admin(AdminRequest::OldNumbers)),
         answer("admin_answer/old_numbers", Answer::Admin(AdminAnswer::OldNumbers(old_numbers))),
         renumber("admin_request/renumber", Numbering::Bundles),

@@ -78,6 +78,7 @@ fn of_clients() -> Vec<Golden> {
     let answers = |name, message| answer(name, Answer::Client(message));
     let stamp = Stamp { op: OP, acknowledged: 69_999, sent_ms: WALL_MS, is_repeated: true };
     let change = |condition| Action::Change { command: ADD, condition, stamp };
+    let change_above = Action::ChangeAbove { command: ADD, condition: Condition::Absent, stamp, above: 5 };
     let commit = Action::Commit { command: ADD, version: 5, stamp, has_your_time: true };
     let commit_for =
         |effect| Action::CommitFor { command: ADD, version: 5, stamp, has_your_time: true, effect };
@@ -112,6 +113,7 @@ fn of_clients() -> Vec<Golden> {
         asks("client_request/read_registers", ClientRequest::ReadRegisters(read)),
         asks("client_request/propose_change", propose([change(Condition::Version(5))])),
         asks("client_request/propose_conditions", propose(conditions.map(change))),
+        asks("client_request/propose_change_above", propose([change_above])),
         asks("client_request/propose_others", propose(actions)),
         asks("client_request/propose_commit", propose([commit])),
         asks("client_request/propose_commit_for", propose(effects.map(commit_for))),

@@ -28,6 +28,7 @@ use dkvs::register::{BUNDLES, Collection, Kind, Versioned};
 use dkvs::{EXPIRES_MAX, Got, Hlc, Version, WallMs};
 use dkvs_commands::{Readable, StreamDecoder, StreamElement};
 use dkvs_core::item::ItemName;
+use dkvs_core::limits::EXPIRES_MIN;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -227,7 +228,7 @@ pub(crate) fn of_key<'a>(key: &'a [u8], got: &'a Got) -> Option<Unwritten<'a>> {
         [Version { value: Some(bytes), expires, .. }] if got.kind() != Kind::STRING => FieldsJson {
             kind: Some(got.kind().name().into()),
             elements: Collection::decode(got.kind(), bytes).map(|elements| json!(Readable(&elements))),
-            expires: *expires,
+            expires: expires.map(readable_expiry),
             ..FieldsJson::default()
         },
         [version] => sibling(version),
@@ -283,9 +284,15 @@ pub(crate) fn of_part<'a>(
     })
 }
 
-/// Caps the expiry at [`EXPIRES_MAX`], in the year 10889. Redis commands can give a register a later one.
+/// A register's expiry, as a file has it.
 pub(crate) fn expiry_in_file(got: &Versioned) -> Option<WallMs> {
-    got.expires.map(|time| time.min(EXPIRES_MAX))
+    got.expires.map(readable_expiry)
+}
+
+/// Keeps an expiry within the years 1973 to 10889, which a file may have. A clock that was reset gives an earlier one,
+/// and Redis commands can give a register a later one.
+fn readable_expiry(time: WallMs) -> WallMs {
+    time.clamp(EXPIRES_MIN, EXPIRES_MAX)
 }
 
 fn sibling(version: &Version) -> FieldsJson<'_> {
@@ -296,7 +303,7 @@ fn sibling(version: &Version) -> FieldsJson<'_> {
         value_base64,
         deleted: version.value.is_none() && !version.has_expired(),
         written: Some((version.written.wall_ms(), u16::try_from(counter).unwrap_or(u16::MAX))),
-        expires: version.expires,
+        expires: version.expires.map(readable_expiry),
         ..FieldsJson::default()
     }
 }

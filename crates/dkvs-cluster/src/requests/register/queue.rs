@@ -18,7 +18,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::Round;
 use dkvs_core::register::bundle::is_bundle;
-use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
+use dkvs_core::register::state::{ABOVE_MAX, COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
@@ -300,6 +300,18 @@ impl Registers {
         Ok(match action {
             Action::Read(command) => Job::Read(decode(&command, Class::Read).map_err(Outcome::Refused)?),
             Action::Change { command, condition, stamp } => change(command, condition, stamp, true, None)?,
+            Action::ChangeAbove { above, .. } if above > ABOVE_MAX => {
+                let reason = format!("no register can have a version above {above}");
+                return Err(Outcome::Refused(Refusal::Invalid(reason)));
+            }
+            Action::ChangeAbove { command, condition, stamp, above } => {
+                let mut job = change(command, condition, stamp, true, None)?;
+                // The client's clock has passed its check, so the stamp may now carry the version.
+                if let Job::Change(change) = &mut job {
+                    change.stamp = change.stamp.above(above);
+                }
+                job
+            }
             Action::Commit { command, version, stamp, has_your_time } => {
                 change(command, Condition::Unchanged(version), stamp, has_your_time, None)?
             }

@@ -170,6 +170,19 @@ pub enum Action {
         /// How long the reservation lasts unless it is renewed, in milliseconds.
         hold_ms: u16,
     },
+    /// Like `Change`, for a value from a backup, whose version a wrong clock may have put into the future. Needs
+    /// protocol 20.
+    ChangeAbove {
+        /// The command.
+        #[serde(with = "wire::bytes")]
+        command: Bytes,
+        /// The condition under which the command runs.
+        condition: Condition,
+        /// Identifies the change across retries, so that it takes effect once.
+        stamp: Stamp,
+        /// The version that the new one must exceed.
+        above: u64,
+    },
 }
 
 /// A transaction's effect on disk usage. As a disk fills, it refuses the last of these variants first.
@@ -190,9 +203,10 @@ impl Action {
     #[must_use]
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
-            Self::Change { stamp, .. } | Self::Commit { stamp, .. } | Self::CommitFor { stamp, .. } => {
-                Some(*stamp)
-            }
+            Self::Change { stamp, .. }
+            | Self::ChangeAbove { stamp, .. }
+            | Self::Commit { stamp, .. }
+            | Self::CommitFor { stamp, .. } => Some(*stamp),
             Self::Read(_)
             | Self::Reserve { .. }
             | Self::ReserveStored { .. }
@@ -204,7 +218,10 @@ impl Action {
 
     /// Marks a change as a retry: another transmission of it may have been proposed.
     pub fn mark_repeated(&mut self) {
-        if let Self::Change { stamp, .. } | Self::Commit { stamp, .. } | Self::CommitFor { stamp, .. } = self
+        if let Self::Change { stamp, .. }
+        | Self::ChangeAbove { stamp, .. }
+        | Self::Commit { stamp, .. }
+        | Self::CommitFor { stamp, .. } = self
         {
             stamp.is_repeated = true;
         }
