@@ -4,8 +4,10 @@
 /** The first chunk is short in a name or a table, and long for a value that stands alone. */
 const SHORT_CHUNK = 240;
 const LONG_CHUNK = 4000;
-/** A table may have thousands of short chunks, so one with more escapes than this is marked as a whole. */
+/** A table may have thousands of short chunks, so one with more binary escapes than this is marked as a whole. */
 const MARKED_ESCAPES_MAX = 6;
+/** These are no sign of binary data. Text has them for its lines, indents, paths and terminal colors. */
+const TEXT_ESCAPES = ['\\n', '\\r', '\\t', '\\\\', '\\x1b'];
 /** A shortened name keeps this many characters of its end, where the names in a list often differ. */
 const NAME_END = 10;
 /** These blocks of Unicode have the scripts that are written from right to left. */
@@ -31,7 +33,8 @@ function appendChunk(view, spelling, length) {
     parts.push(text);
     taken += text.length;
   }
-  const isDense = length <= SHORT_CHUNK && Math.floor(parts.length / 2) > MARKED_ESCAPES_MAX;
+  const binaryEscapes = parts.filter((part, place) => place % 2 === 1 && !TEXT_ESCAPES.includes(part));
+  const isDense = length <= SHORT_CHUNK && binaryEscapes.length > MARKED_ESCAPES_MAX;
   if (isDense) view.append(make('span', { class: 'dense' }, parts.join('')));
   else for (const [place, part] of parts.entries()) view.append(place % 2 ? escapeView(part) : part);
   return spelling.slice(taken);

@@ -9,6 +9,8 @@ const BRIEF_VALUE_MAX = 14;
 /** A long value is folded after this many lines or characters, unless it is the last. */
 const FOLDED_LINES = 9;
 const FOLDED_LENGTH = 600;
+/** An `n` after an escaped backslash, as in `C:\\new`, ends no line. */
+const AFTER_LINE_END = /(?<=\n|(?<!\\)(?:\\\\)*\\n)/;
 
 /**
  * @param {Excerpt} excerpt
@@ -43,7 +45,7 @@ function recordRows(fields) {
 
 /** @param {string} spelling */
 function foldedLength(spelling) {
-  const lines = spelling.slice(0, FOLDED_LENGTH).split(/(?<=\n|\\n)/);
+  const lines = spelling.slice(0, FOLDED_LENGTH).split(AFTER_LINE_END);
   // A button for the rest would take as much space as a short rest.
   if (spelling.length <= FOLDED_LENGTH && lines.length <= FOLDED_LINES + 2) return FOLDED_LENGTH;
   return lines.slice(0, FOLDED_LINES).join('').length;

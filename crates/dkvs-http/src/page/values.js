@@ -38,23 +38,14 @@ function valueView(page) {
 
 /** @param {ValuePage} page */
 function valueRows({ kind, items, entries, contenders, elements = [] }) {
-  const firstView = kind === 'set' || kind === 'zset' ? memberView : excerptView;
+  const firstView = kind === 'set' || kind === 'zset' ? cellView : excerptView;
   return items?.map(itemRow) ?? entries?.map(entryRow) ?? contenders?.map(contenderRow)
     ?? elements.map(([first, ...others]) => tableRow(firstView(first), ...others.map(cell => cellView(cell))));
 }
 
 /**
- * A member is looked up by its exact bytes, so one that is laid out can also be shown as it is stored.
- * @param {Excerpt} member
- */
-function memberView(member) {
-  const content = make('div', {}, cellView(member));
-  if (jsonText(member) === null) return content;
-  return make('div', { class: 'member' }, content, indentSwitch(content, member));
-}
-
-/**
- * Draws a value in a table. JSON is laid out, and binary data always begins with a short chunk.
+ * Draws a value in a table. Binary data always begins with a short chunk. JSON is laid out, but commands such as
+ * `LREM` need its exact bytes, so it can also be shown as it is stored.
  * @param {Excerpt} value
  * @param {(spelling: string) => number} lengthOf Returns the length of the first chunk of a text.
  */
@@ -62,7 +53,9 @@ function cellView(value, lengthOf = () => SHORT_CHUNK) {
   const json = jsonText(value);
   if (json === null) return excerptView(value, typeof value === 'string' ? lengthOf(spell(value)) : SHORT_CHUNK);
   const laidOut = layOutJson(json, INLINE_JSON_MAX);
-  return jsonView(laidOut, value, lengthOf(laidOut));
+  const content = make('div', {}, jsonView(laidOut, value, lengthOf(laidOut)));
+  if (laidOut === json) return content;
+  return make('div', { class: 'laid-out' }, content, indentSwitch(content, value));
 }
 
 /**
