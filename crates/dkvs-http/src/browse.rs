@@ -15,6 +15,7 @@ use dkvs_auth::DatabaseLimit;
 use dkvs_browse::{Browser, Contents, ContentsPage, Names, Paging, Search, Space, SummaryPage};
 use dkvs_commands::ReadableBytes;
 use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::NUMBER_MAX;
 use dkvs_json::{Cuts, SummaryJson, contents_json};
 use dkvs_metrics::Permit;
 use serde::Deserialize;
@@ -57,7 +58,7 @@ pub(crate) struct BrowseQuery {
     limit: Option<usize>,
 }
 
-/// Estimates the number of keys in each database that has any.
+/// Estimates the number of keys in each database that has any, and tells a limited credential which ones it may open.
 pub(crate) async fn databases(
     State(front_end): State<Arc<FrontEnd>>,
     limit: Option<Extension<DatabaseLimit>>,
@@ -77,7 +78,12 @@ pub(crate) async fn databases(
             .filter(|(_, keyspace)| *keyspace != Keyspace::Quorum && is_allowed(*keyspace));
         Value::from_iter(counted.filter_map(if_used))
     });
-    crate::json(json!({ "ok": true, "redis_db0": numbering.name(), "databases": databases }).to_string())
+    let allowed = limit.map(|limit| {
+        Vec::from_iter((0..=NUMBER_MAX).filter(|number| limit.allows_number(*number, numbering)))
+    });
+    let overview =
+        json!({ "ok": true, "redis_db0": numbering.name(), "databases": databases, "allowed": allowed });
+    crate::json(overview.to_string())
 }
 
 pub(crate) async fn list(

@@ -42,7 +42,7 @@ function visit(space, key, change = 'new') {
   saveAddress(change);
 }
 
-/** @param {Space} space */
+/** @param {Space | null} space It is `null` if the address names a database that does not exist. */
 function showSpace(space) {
   chosenSpace = space;
   drawSpaces();
@@ -66,10 +66,7 @@ function visitKey(space, key) {
   $('opened').scrollIntoView({ block: 'nearest' });
 }
 
-function namedSpace() {
-  const name = new URLSearchParams(location.search).get('db');
-  return name === QUORUM_DATABASE ? 'keys' : SPACES.find(space => space === name);
-}
+const spaceInAddress = () => new URLSearchParams(location.search).get('db');
 
 /** Sets the controls of the search as the address says. Returns whether one of them has changed. */
 function restoreSearch() {
@@ -86,10 +83,10 @@ function showAddress(isNewSearch) {
   const parameters = new URLSearchParams(location.search);
   // A bare # is the empty key, which Redis allows.
   const key = location.href.includes('#') ? fromUrl(location.hash.slice(1)) : null;
-  const space = namedSpace() ?? (key === null ? homeSpace ?? redisDefault() : 'keys');
+  const space = spaceNamed(spaceInAddress() || (key === null ? homeSpace ?? defaultSpace() : 'keys'));
   // A scan may have been long, so its rows stay if only the opened key differs.
-  if (isNewSearch || space !== chosenSpace) showSpace(space);
-  if (key === null) closeKey();
+  if (isNewSearch || space === null || space !== chosenSpace) showSpace(space);
+  if (space === null || key === null) closeKey();
   else openKey({ space, key, isReversed: parameters.get('order') === 'reverse', element: elementIn(parameters) });
   markOpenedKey();
 }
@@ -110,7 +107,7 @@ async function startBrowsing() {
   // The user may change the search while the requests below are under way.
   restoreSearch();
   await loadSpaces();
-  if (!namedSpace() && !location.href.includes('#')) homeSpace = await firstSpaceWithKeys();
+  if (!spaceInAddress() && !location.href.includes('#')) homeSpace = await firstSpaceWithKeys();
   if (chosenSpace === null && access !== 'none') showAddress(true);
 }
 

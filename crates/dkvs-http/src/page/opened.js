@@ -239,7 +239,7 @@ async function drawAbsence(view, signal) {
  * @param {AbortSignal} signal
  */
 async function offerNamesakes({ space, key }, signal) {
-  for (const other of ['keys', 'items', ...usedDatabases()].filter(other => other !== space)) {
+  for (const other of likelySpaces().filter(other => other !== space)) {
     const found = await askValue(other, { key, limit: '1' }, signal).catch(() => null);
     if (signal.aborted) return;
     if (!found) continue;
