@@ -23,6 +23,8 @@ function moment(wording, ms) {
   return make('time', attributes, WORDINGS[wording](ms - serverNow()));
 }
 
+const readNow = () => `Read at ${new Date().toLocaleTimeString()}`;
+
 function updateMoments() {
   for (const element of document.querySelectorAll('time')) {
     const { wording = 'age', ms } = element.dataset;

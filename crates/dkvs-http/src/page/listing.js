@@ -1,5 +1,5 @@
 // Scans for the keys of a search. Keys lie in the order of their hashes, so no search can seek. Each action of the
-// user pays for a bounded number of requests, and nothing else scans.
+// user pays for a bounded number of requests. An idle page scans only for a list that has failed or is empty.
 
 const KEYS_WANTED = 50;
 /** A grouped search lists this many keys beside its groups, and counts the others. */
@@ -18,6 +18,8 @@ const listRequests = new Latest();
  * @property {number} leftOut The matching keys that are neither listed nor in a listed group.
  * @property {number} scanned
  * @property {string | null} cursor
+ * @property {boolean} isInterrupted An outage has ended the last scan.
+ * @property {boolean} awaitsKeys The last scan has found the space empty, and so has the overview.
  *
  * @typedef {Search & Scan} Listing
  */
@@ -29,7 +31,7 @@ function clearListing() {
   listRequests.cancel();
   clearTimeout(typingTimer);
   listing = null;
-  empty('groups', 'keys', 'listed');
+  empty('groups', 'keys', 'listed', 'listed-at');
   $('more-keys').hidden = true;
 }
 
@@ -48,8 +50,10 @@ async function listKeys(onPage) {
     $('listed').append(errorText(error));
     return null;
   }
-  const begun = { space: chosenSpace, ...sought, keys: new Map(), groups: new Map(), leftOut: 0, scanned: 0, cursor: null };
+  const found = { keys: new Map(), groups: new Map(), leftOut: 0, scanned: 0, cursor: null };
+  const begun = { space: chosenSpace, ...sought, ...found, isInterrupted: false, awaitsKeys: false };
   listing = begun;
+  write($('listed'), 'Searching…');
   await scanOn(begun, onPage);
   return listing === begun ? begun : null;
 }
@@ -63,7 +67,9 @@ async function scanOn(search, onPage) {
   const wanted = search.isGrouped ? Infinity : search.keys.size + KEYS_WANTED;
   const deadline = performance.now() + LONG_SCAN_MS;
   const isLong = search.isGrouped || search.kind !== null;
-  write($('listed'), 'Searching…');
+  const wasUsed = usedDatabases().includes(search.space);
+  search.isInterrupted = false;
+  search.awaitsKeys = false;
   try {
     if (search.cursor === null) await addNamesakeOfPattern(search, signal);
     for (let step = 0; search.keys.size < wanted && (isLong ? performance.now() < deadline : step < SCAN_STEPS_MAX); step++) {
@@ -74,13 +80,21 @@ async function scanOn(search, onPage) {
     }
     write($('listed'), searchResult(search));
     write($('more-keys'), isSample(search) ? 'Show more' : 'Search on');
-    $('more-keys').hidden = search.cursor === null;
+    search.awaitsKeys = !wasUsed && search.scanned === 0 && search.cursor === null;
   } catch (error) {
     if (signal.aborted) return;
     $('listed').replaceChildren(errorText(error));
     write($('more-keys'), 'Try again');
-    $('more-keys').hidden = false;
+    search.isInterrupted = isTransient(error);
   }
+  $('more-keys').hidden = search.cursor === null;
+}
+
+/** Goes on with a scan that an outage has interrupted, and lists the first keys of a database that was empty. */
+function refreshListing() {
+  if (!listing) return;
+  const hasFirstKeys = listing.awaitsKeys && usedDatabases().includes(listing.space);
+  if (listing.isInterrupted || hasFirstKeys) scanOn(listing);
 }
 
 /**
@@ -105,6 +119,8 @@ async function scanStep(search, signal) {
   const query = { prefix, pattern, kind, group: isGrouped ? 'true' : null, cursor, limit: String(Math.max(1, free)) };
   /** @type {KeyPage} */
   const page = await ask(withQuery(`v2/browse/${search.space}`, query), signal);
+  // The list is as old as its first page.
+  if (cursor === null) write($('listed-at'), readNow());
   search.scanned += page.scanned;
   search.cursor = page.next;
   search.leftOut += (page.keys_left_out ?? 0) + page.keys.slice(free).length;
@@ -131,4 +147,12 @@ function searchResult(search) {
   return name ? `No key${ofKind} here starts like this.` : `There are no keys${ofKind} here.`;
 }
 
-$('more-keys').onclick = () => listing && scanOn(listing);
+$('more-keys').onclick = () => {
+  if (!listing) return;
+  write($('listed'), 'Searching…');
+  scanOn(listing);
+};
+$('refresh-keys').onclick = () => {
+  loadSpaces();
+  listKeys();
+};

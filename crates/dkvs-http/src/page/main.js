@@ -2,7 +2,7 @@
 
 const POLL_PAUSE_MS = 1000;
 const STATUS_TIMEOUT_MS = 5000;
-/** The activity and the owners of the opened key are polled once in this many rounds. */
+/** The spaces, the owners and the activity are polled once in this many rounds. */
 const DETAIL_ROUNDS = 3;
 
 const statusRequests = new Latest();
@@ -39,6 +39,14 @@ function showConnection(isConnected) {
   setHeadline('The server of this page does not answer', 'warn', `${age} Trying again.`);
 }
 
+function refreshDetails() {
+  if (access === 'none' || $('page').classList.contains('lost')) return;
+  loadSpaces().then(refreshListing);
+  if (access !== 'admin') return;
+  refreshOwners();
+  refreshActivity();
+}
+
 /** Polls until the next call takes over. */
 async function pollStatus() {
   const signal = statusRequests.begin();
@@ -48,10 +56,6 @@ async function pollStatus() {
     try {
       await loadStatus(signal);
       showConnection(true);
-      if (round % DETAIL_ROUNDS === 0 && !document.hidden) {
-        refreshOwners();
-        refreshActivity();
-      }
       // A server that has missed one question is asked again at once.
       isUnsure = [...servers.values()].some(server => server.how === 'warn' && (server.missed || server.strayed));
     } catch (error) {
@@ -61,6 +65,7 @@ async function pollStatus() {
       if (error.status === 403) setAccess(isMonitor() ? 'none' : 'read');
       showConnection(error.status === 401 || error.status === 403);
     }
+    if (round % DETAIL_ROUNDS === 0 && !document.hidden) refreshDetails();
     updateMoments();
     const pause = (document.hidden ? 5 : 1) * POLL_PAUSE_MS - (performance.now() - began);
     await sleep(isUnsure ? 50 : Math.max(100, pause));

@@ -33,6 +33,7 @@ const valueRequests = new Latest();
  * @property {ValuePage | null} first The first page, if it is shown.
  * @property {string | null} cursor
  * @property {boolean} isPaged The user has asked for more pages, which a poll must not take away.
+ * @property {((view: OpenedKey) => Promise<void>) | null} interrupted The read that an outage has made fail.
  * @property {string | null} sortKey The item whose owners are shown.
  */
 
@@ -65,11 +66,12 @@ function openKey(wanted) {
 }
 
 /**
- * Reads the first page, and follows its changes until another view takes its place.
+ * Reads the first page. Until another view takes its place, it follows changes and repeats interrupted reads.
  * @param {Pick<OpenedKey, 'space' | 'key' | 'isReversed' | 'element'>} wanted
  */
 async function showKey(wanted) {
-  const view = { ...wanted, first: null, cursor: null, isPaged: false, sortKey: null };
+  /** @type {OpenedKey} */
+  const view = { ...wanted, first: null, cursor: null, isPaged: false, interrupted: null, sortKey: null };
   opened = view;
   empty('value');
   clearEndedDownloads();
@@ -79,7 +81,9 @@ async function showKey(wanted) {
   await readFirstPage(view);
   while (opened === view) {
     await sleep(FOLLOW_PAUSE_MS);
-    if (opened === view && isFollowed(view) && !document.hidden) await readFirstPage(view);
+    if (opened !== view || document.hidden) continue;
+    if (view.interrupted) await view.interrupted(view);
+    else if (isFollowed(view)) await readFirstPage(view);
   }
 }
 
@@ -97,10 +101,12 @@ function askValue(space, query, signal) {
 async function readFirstPage(view) {
   const signal = valueRequests.begin();
   const before = $('value').firstChild;
+  view.interrupted = null;
   try {
     drawFirstPage(view, await askPage(view, null, signal));
   } catch (error) {
     if (signal.aborted) return;
+    if (isTransient(error)) view.interrupted = readFirstPage;
     if (error.status === 404) await drawAbsence(view, signal);
     else $('shown').replaceChildren(view.first ? 'The value may be stale. ' : '', errorText(error));
   }
@@ -181,7 +187,7 @@ const shownRowCount = () => pagedRows()?.childElementCount ?? 0;
 async function readNextPage(view) {
   const signal = valueRequests.begin();
   view.isPaged = true;
-  write($('shown'), 'Reading…');
+  view.interrupted = null;
   try {
     const page = await askPage(view, view.cursor, signal);
     const rows = valueRows(page);
@@ -194,6 +200,7 @@ async function readNextPage(view) {
     if (signal.aborted) return;
     // The cursor belongs to another kind, or the key is gone.
     if (error.status === 400 || error.status === 404) return readFirstPage(view);
+    if (isTransient(error)) view.interrupted = readNextPage;
     $('shown').replaceChildren(errorText(error));
   }
 }
@@ -209,7 +216,7 @@ function finishPage(view, page) {
   const unit = UNITS[page.kind];
   const found = view.element === null ? '' : ' found';
   const rows = unit && `${plural(shownRowCount(), ...unit)}${found}${page.next ? ' so far' : ''}`;
-  write($('shown'), dotted(rows, isFollowed(view) ? 'Follows changes' : `Read at ${new Date().toLocaleTimeString()}`));
+  write($('shown'), dotted(rows, freshness(view)));
   $('more-value').hidden = !page.next;
   markChosenItem();
 }
@@ -224,7 +231,8 @@ async function drawAbsence(view, signal) {
   const wasAbsent = view.first === null && $('value').hasChildNodes();
   view.first = null;
   view.isPaged = false;
-  empty('summary', 'shown');
+  empty('summary');
+  write($('shown'), freshness(view));
   $('download').hidden = true;
   $('more-value').hidden = true;
   updateListedKey(key, null);
@@ -266,6 +274,9 @@ function isFollowed({ space, first, isPaged }) {
   return space !== 'items' && !isBundle(space) && !isPaged && (first?.bytes ?? 0) <= FOLLOWED_BYTES_MAX;
 }
 
+/** @param {OpenedKey} view */
+const freshness = view => isFollowed(view) ? 'Follows changes' : readNow();
+
 /** Reads the key again, as the controls above it say. */
 function applyTools() {
   if (!opened) return;
@@ -292,4 +303,8 @@ $('element').oninput = () => {
 };
 $('order').onchange = applyTools;
 $('refresh').onclick = applyTools;
-$('more-value').onclick = () => opened && readNextPage(opened);
+$('more-value').onclick = () => {
+  if (!opened) return;
+  write($('shown'), 'Reading…');
+  readNextPage(opened);
+};

@@ -20,6 +20,12 @@ class Failure extends Error {
   }
 }
 
+/**
+ * Returns whether the same request may succeed later, as it does after an outage.
+ * @param {Error} error
+ */
+const isTransient = error => error instanceof Failure && [0, 503, 504].includes(error.status);
+
 /** The requests of one view. A new one cancels the one before, so a late answer never replaces a newer one. */
 class Latest {
   #controller = new AbortController();
