@@ -36,7 +36,7 @@ function saveAddress(change = 'new') {
  */
 function visit(space, key, change = 'new') {
   if (space !== chosenSpace) showSpace(space);
-  if (key === null) closeKey();
+  if (key === null) showNoKey();
   else openKey({ space, key, isReversed: false, element: null });
   markOpenedKey();
   saveAddress(change);
@@ -47,6 +47,11 @@ function showSpace(space) {
   chosenSpace = space;
   drawSpaces();
   listKeys();
+}
+
+function showNoKey() {
+  closeKey();
+  loadOwners();
 }
 
 /** @param {Space} space */
@@ -86,7 +91,7 @@ function showAddress(isNewSearch) {
   const space = spaceNamed(spaceInAddress() || (key === null ? homeSpace ?? defaultSpace() : 'keys'));
   // A scan may have been long, so its rows stay if only the opened key differs.
   if (isNewSearch || space === null || space !== chosenSpace) showSpace(space);
-  if (space === null || key === null) closeKey();
+  if (space === null || key === null) showNoKey();
   else openKey({ space, key, isReversed: parameters.get('order') === 'reverse', element: elementIn(parameters) });
   markOpenedKey();
 }

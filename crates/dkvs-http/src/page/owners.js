@@ -1,4 +1,6 @@
-// Shows where the opened key lives: the copy on each of its owners, from /v2/explain.
+// Shows where the opened key or the chosen bundle lives: the copy on each of its owners, from /v2/explain.
+
+/** @typedef {Pick<OpenedKey, 'space' | 'key' | 'sortKey' | 'first'>} Owned */
 
 const ownerRequests = new Latest();
 let isAskingOwners = false;
@@ -15,8 +17,16 @@ function clearOwners() {
   $('walk')?.replaceChildren();
 }
 
+/**
+ * All keys of a bundle have the same owners, so any name finds them.
+ * @returns {Owned | null}
+ */
+function chosenBundle() {
+  return chosenSpace !== null && isBundle(chosenSpace) ? { space: chosenSpace, key: '', sortKey: null, first: null } : null;
+}
+
 async function loadOwners() {
-  const view = opened;
+  const view = opened ?? chosenBundle();
   if (!view || access !== 'admin' || (view.space === 'items' && view.sortKey === null)) return;
   const signal = ownerRequests.begin();
   const query = { key: view.key, db: isDatabase(view.space) ? view.space : null, sort: view.sortKey };
@@ -40,7 +50,7 @@ function refreshOwners() {
   if (!isAskingOwners) loadOwners();
 }
 
-/** @param {OpenedKey} view */
+/** @param {Owned} view */
 function drawOwners(view, found) {
   const owners = found.owners ?? found.acceptors;
   const intact = owners.filter(owner => owner.state === 'up' && !owner.damaged);
@@ -68,7 +78,8 @@ function drawOwners(view, found) {
  * @param {number} ownerCount
  */
 function verdict(space, ownerCount, intact) {
-  if (!intact.length) return 'No owner of this key answers.';
+  if (!intact.length) return 'No owner answers.';
+  if (intact.every(isUnseen) && isBundle(space)) return 'Its keys will live on these servers.';
   if (intact.every(isUnseen)) return `Under “${spaceName(space)}”, a key of this name would live on these servers.`;
   if (intact.length === 1) return ownerCount === 1 ? 'There is one copy.' : 'The one owner that answers has this record.';
   const all = intact.length === ownerCount ? 'All owners' : `The ${intact.length} owners that answer`;
@@ -76,7 +87,7 @@ function verdict(space, ownerCount, intact) {
     : `${all} hold different records. The next read makes them equal.`;
 }
 
-/** @param {OpenedKey} view */
+/** @param {Owned} view */
 function describeCopy({ space, first }, copy) {
   if (copy.state === 'down') return [make('p', {}, 'does not answer')];
   if (copy.damaged) return [make('p', {}, 'corrupt, being repaired')];
