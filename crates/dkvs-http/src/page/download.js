@@ -12,7 +12,7 @@ const CHANGED_MEANWHILE = 'the key changed before all of it was read';
 
 /**
  * @typedef {{ space: Space, key: string, signal: AbortSignal, tell: (progress: string) => void }} Download
- * @typedef {{ file: Blob, removed?: number }} Downloaded
+ * @typedef {{ file: Blob, lacks?: string[] }} Downloaded `lacks` names what the key has, and the file has not.
  */
 
 /** Downloads go on while the user opens other keys. Only a change of access ends them. */
@@ -65,11 +65,11 @@ async function download(place = 0) {
   $('downloaded').append(line);
   try {
     const readElements = kind === 'stream' ? readStream : readCollection;
-    const { file, removed } = await (values ? readString(job, values, place) : readElements(job));
+    const { file, lacks = [] } = await (values ? readString(job, values, place) : readElements(job));
     const url = URL.createObjectURL(file);
     /** @type {HTMLElement} */ (make('a', { href: url, download: name })).click();
     setTimeout(() => URL.revokeObjectURL(url), FILE_KEPT_MS);
-    const lack = removed ? `, without ${plural(removed, 'entry', 'entries')} that the stream has lost meanwhile` : '';
+    const lack = lacks.length ? `, without ${lacks.join(', and without ')}` : '';
     write(line, `Downloaded ${bytes(file.size)} as ${name}${lack}`);
   } catch (error) {
     // The request fits the kind that is shown, so it is wrong only if the key has another kind by now, or is gone.
@@ -117,7 +117,12 @@ async function readCollection(job) {
 async function readStream(job) {
   const { first, rows } = await readRows(job, 'reverse');
   if (first.kind !== 'stream') throw new Error(CHANGED_MEANWHILE);
-  return { file: jsonFile(first, rows.reverse()), removed: Math.max(0, (first.count ?? 0) - rows.length) };
+  const lacks = [];
+  const removed = (first.count ?? 0) - rows.length;
+  if (removed > 0) lacks.push(`${plural(removed, 'entry', 'entries')} that the stream has lost meanwhile`);
+  if (first.groups_left_out) lacks.push(`its ${plural(first.groups_left_out, 'group')}`);
+  if (first.groups?.some(group => group.consumers > 0)) lacks.push('the consumers and pending entries of its groups');
+  return { file: jsonFile(first, rows.reverse()), lacks };
 }
 
 /** @param {ValuePage} page */
@@ -156,7 +161,10 @@ async function readRows({ space, key, signal, tell }, order) {
  * @param {string[]} rows
  */
 function jsonFile(first, rows) {
-  const head = `{"key":${JSON.stringify(first.key)},"kind":"${first.kind}","${nameOfRows(first)}":[\n`;
+  const { key, kind, groups, groups_left_out: leftOut, expires_ms: expires } = first;
+  // JSON leaves out the members that are undefined.
+  const facts = JSON.stringify({ key, kind, expires_ms: expires ?? undefined, groups, groups_left_out: leftOut || undefined });
+  const head = `${facts.slice(0, -1)},"${nameOfRows(first)}":[\n`;
   return new Blob([head, rows.join(',\n'), '\n]}\n'], { type: 'application/json' });
 }
 
