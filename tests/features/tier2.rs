@@ -77,8 +77,10 @@ mod live_page {
     mod data_tier2;
     mod downloads_tier2;
     mod finding_tier2;
+    mod freshness_tier2;
     mod groups_tier2;
     mod layout_tier2;
+    mod spaces_tier2;
     mod tier2;
     mod values_tier2;
 }

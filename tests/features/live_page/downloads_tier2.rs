@@ -168,3 +168,25 @@ async fn a_download_outlasts_its_view_and_new_entries_but_no_other_change() {
     assert_eq!(page.value("$('downloaded').checkVisibility() && saved"), Value::Null);
     page.assert_no_script_errors();
 }
+
+#[tokio::test]
+async fn a_stream_is_saved_with_its_groups_or_the_page_says_what_is_left_out() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    site.run("SELECT 16; XADD jobs 1-1 f v; XADD jobs 2-1 f v; XGROUP CREATE jobs mail 0").await;
+    site.run("XREADGROUP GROUP mail ada COUNT 1 STREAMS jobs >; PEXPIREAT jobs 4102444800000").await;
+    site.run(&numbered(101, "; ", |group| format!("XGROUP CREATE crowded g{group} 0 MKSTREAM"))).await;
+    let page = &mut page_with_files(&site);
+
+    let file = download_json(page, "16", "jobs");
+    let group = json!({ "name": "mail", "consumers": 1, "pending": 1, "last_delivered": "1-1", "lag": 1 });
+    assert_eq!(file["groups"], json!([group]));
+    assert_eq!(file["expires_ms"], 4_102_444_800_000_u64);
+    page.wait_for_text("#downloaded", "without the consumers and pending entries of its groups");
+
+    assert_eq!(download_json(page, "16", "crowded")["groups_left_out"], 101);
+    page.wait_for_text("#downloaded", "without its 101 groups");
+    page.assert_no_script_errors();
+}

@@ -118,3 +118,79 @@ async fn names_and_times_read_as_people_write_them() {
     );
     page.assert_no_script_errors();
 }
+
+/// Stores a value in each kind of collection, and returns the spaces and names of these keys.
+async fn store_in_collections(site: &mut Site, value: &str) -> [(&'static str, &'static str); 6] {
+    site.run(&format!("SELECT 16; HSET paged {}", numbered(300, " ", |field| format!("f{field} v")))).await;
+    let commands = [
+        "RPUSH list",
+        "SADD set",
+        "HSET hash error",
+        "HSET hash trace",
+        "HSET paged a",
+        "XADD stream * error",
+    ];
+    for command in commands {
+        site.call(&Vec::from_iter(command.split(' ').chain([value]).map(str::as_bytes))).await;
+    }
+    site.put("items/room/a", value.as_bytes());
+    [("16", "list"), ("16", "set"), ("16", "hash"), ("16", "paged"), ("16", "stream"), ("items", "room")]
+}
+
+/// Opens a key, and reads all its pages.
+fn open_whole(page: &mut Page, space: &str, key: &str) {
+    open(page, space, key);
+    page.wait_for_text("#shown", "Read at");
+    while page.value("$('more-value').hidden") == false {
+        page.click("#more-value");
+        page.wait_for_text("#shown", "Read at");
+    }
+}
+
+#[tokio::test]
+async fn json_in_any_collection_can_be_shown_as_it_is_stored() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    let keys = store_in_collections(&mut site, r#"{"id":7,"to":"Jos\u00e9 <img>"}"#).await;
+    let page = &mut site.page();
+    for (space, key) in keys {
+        open_whole(page, space, key);
+        page.wait_for_text("#value", r#"{"id": 7, "to": "José <img>"}"#);
+        assert_eq!(
+            page.texts("#value td:last-child .link").first().map(String::as_str),
+            Some("Raw"),
+            "{key}"
+        );
+        page.click("#value td:last-child .link");
+        page.wait_for_text("#value", r#"{"id":7,"to":"Jos\\u00e9 <img>"}"#);
+        assert_eq!(page.value("document.images.length"), 0);
+    }
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
+async fn text_in_any_collection_has_a_line_for_each_line() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    let trace = numbered(18, "\r\n", |line| format!("\tat C:\\new:{line}"));
+    let keys = store_in_collections(&mut site, &trace).await;
+    let page = &mut site.page();
+    // For each line of the first such value, this finds the height at which it stands.
+    let tops = "{ const value = [...$('value').querySelectorAll('.bytes')].find(view => view.textContent.includes('C:')); \
+         value.scrollIntoView(); const texts = document.createTreeWalker(value, NodeFilter.SHOW_TEXT); \
+         const tops = []; const letter = new Range(); \
+         while (texts.nextNode()) for (const { index } of texts.currentNode.data.matchAll(/C:/g)) { \
+         letter.setStart(texts.currentNode, index); letter.setEnd(texts.currentNode, index + 1); \
+         tops.push(Math.round(letter.getBoundingClientRect().top)) } tops }";
+    for (space, key) in keys {
+        open_whole(page, space, key);
+        let tops: Vec<i32> = serde_json::from_value(page.value(tops)).unwrap();
+        assert!(tops.len() >= 9 && tops.is_sorted_by(|upper, lower| upper < lower), "{key}: {tops:?}");
+        assert_eq!(page.texts("#value .dense"), [""; 0], "{key}");
+    }
+    page.assert_no_script_errors();
+}
