@@ -46,6 +46,7 @@ mod disks {
     pub(crate) mod no_space_stories;
     mod rollbacks_stories;
     mod snapshots_stories;
+    mod witnesses_stories;
 }
 
 mod durability {

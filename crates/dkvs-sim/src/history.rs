@@ -199,6 +199,9 @@ pub enum Damage {
         at: Micros,
         /// The time of the earlier state.
         back_to: Micros,
+        /// The largest N whose gets must be right all the same. It is the cluster's if the server has to notice the
+        /// rollback, because anti-entropy repairs no extra copies. Otherwise it is 0.
+        guarded_n_max: usize,
     },
     /// A power cut lost acknowledged writes, because the durability level lets a server flush them later.
     Unflushed {

@@ -53,6 +53,8 @@ pub mod nemesis;
 
 pub mod world;
 
+mod witnesses;
+
 pub mod socket;
 
 pub mod tcp;

@@ -23,6 +23,7 @@ use crate::registers::losses;
 use crate::shared::Shared;
 use crate::tcp;
 use crate::trace::micros;
+use crate::witnesses;
 
 type Pair = (Host, Host);
 
@@ -471,7 +472,10 @@ impl World {
         let Some(copy) = copy.filter(|_| self.may_damage(server)) else { return false };
         self.kill(server);
         losses::restore(&self.shared, server, &copy, self.now());
-        self.damage(server, Damage::Restored { server: index(server), at: self.now(), back_to: copy.at });
+        let at = self.now();
+        let is_noticed = witnesses::must_notice(&self.shared, server, &copy, self.sim.elapsed());
+        let guarded_n_max = if is_noticed { self.shared.ring.copies() } else { 0 };
+        self.damage(server, Damage::Restored { server: index(server), at, back_to: copy.at, guarded_n_max });
         true
     }
 

@@ -12,6 +12,7 @@ use dkvs_auth::Role;
 use dkvs_core::ring::RingId;
 use dkvs_net::{Arrived, Responder, Service};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
+use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::replica::{Ask, ReplicaRequest};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use tokio::time::timeout;
@@ -24,9 +25,13 @@ use crate::shared::peers::far::AWAITS_VIEWS;
 /// How often a held request checks whether it should be refused.
 const POLL: Duration = Duration::from_millis(500);
 
+/// Requests are held only for this long after the start. Rollback detection usually takes a few round trips, or a
+/// second if a peer is down.
+const HOLD_MAX: Duration = Duration::from_secs(3);
+
 pub(crate) struct CurrentDispatcher {
     dispatcher: RefCell<Rc<Dispatcher>>,
-    /// False until rollback detection has finished or timed out.
+    /// False until rollback detection has heard all peers that are up.
     is_open: Cell<bool>,
     opened: CancellationToken,
     pub(crate) notice: StopNotice,
@@ -52,15 +57,24 @@ impl CurrentDispatcher {
         self.opened.cancel();
     }
 
-    /// Waits until requests are admitted. Fails if the server has long been waiting for another datacenter's view. Held
-    /// requests would otherwise use up its capacity, so it could not answer the servers that wait for its own view.
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_open.get()
+    }
+
+    /// Waits until requests are admitted. Fails if the server has long been waiting for its peers. Held requests would
+    /// otherwise use up its capacity, so it could not answer the servers that wait for it in turn.
     async fn until_open(&self) -> Result<(), Refusal> {
-        while !self.dispatcher().owners.peers.far.are_views_overdue() {
-            if timeout(POLL, self.opened.cancelled()).await.is_ok() {
-                return Ok(());
+        while !self.is_open() {
+            let peers = self.dispatcher().owners.peers.clone();
+            if peers.far.are_views_overdue() {
+                return Err(Refusal::Storage(AWAITS_VIEWS.into()));
             }
+            if peers.now() > HOLD_MAX && peers.far.views_awaited_since.get().is_none() {
+                return Err(Refusal::Overloaded);
+            }
+            let _ = timeout(POLL, self.opened.cancelled()).await;
         }
-        Err(Refusal::Storage(AWAITS_VIEWS.into()))
+        Ok(())
     }
 
     /// Installs the dispatcher of the next ring. Puts in flight continue in its coordinator.
@@ -88,7 +102,7 @@ impl Service for CurrentDispatcher {
                 current.dispatcher().handle(arrived, reply);
             });
         }
-        if self.is_open.get() || is_safe_before_open(&arrived.request) {
+        if self.is_open() || is_safe_before_open(&arrived.request) {
             return dispatcher.handle(arrived, reply);
         }
         let current = self.clone();
@@ -152,13 +166,15 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
     Some(ring)
 }
 
-/// Whether a request is safe before rollback detection ends: it cannot spread a record to other servers.
+/// Whether a request is safe before rollback detection ends: it cannot spread a record to other servers. Servers
+/// that start together are each other's witnesses, so they must tell the counters that they have stored.
 fn is_safe_before_open(request: &Request) -> bool {
     match request {
         Request::Client(_) => false,
         Request::Admin(_) => true,
         Request::Replica(ReplicaRequest { ask, .. }) => {
-            matches!(ask, Ask::Ping | Ask::Vote { .. }) || ask.is_for_any_ring()
+            matches!(ask, Ask::Ping | Ask::Vote { .. } | Ask::Register(RegisterAsk::CountOf(_)))
+                || ask.is_for_any_ring()
         }
     }
 }

@@ -27,12 +27,12 @@ impl Dispatcher {
         match ask {
             RegisterAsk::Votes { count, votes } => {
                 // Weak, because the replica keeps this closure.
-                let registers = Rc::downgrade(&self.registers);
+                let disk_check = Rc::downgrade(&self.membership.disk_check);
                 self.registers.vote_all(count, votes, move |mut voted| {
                     // The sender must not get this disk's counter before it has reported the one that it had stored.
                     if let Ok(ReplicaAnswer::Voted { count, .. }) = &mut voted {
                         count.count =
-                            registers.upgrade().map_or(0, |all| all.vote_count_for(from, *count).count);
+                            disk_check.upgrade().map_or(0, |check| check.vote_count_for(from, *count).count);
                     }
                     answer(reply, voted);
                 });

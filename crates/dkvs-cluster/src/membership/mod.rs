@@ -69,6 +69,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::metrics::MembershipMetrics;
+use self::rollback_detection::disk_check::DiskCheck;
 use crate::shared::kind::{is_known_on, is_trusted_in};
 use crate::shared::millis::ms;
 use crate::shared::owners::Owners;
@@ -136,6 +137,7 @@ pub(crate) struct Membership {
     /// Whether [`crate::membership::rollback_detection`] is still comparing the *GC count* of this disk, the number of
     /// tombstone GC rounds that it took part in, with what the peers have stored.
     pub(crate) is_count_frozen: Cell<bool>,
+    pub(crate) disk_check: Rc<DiskCheck>,
     /// When [`last_founder`] has last examined a pushed view.
     pub(crate) claim_checked_at: Cell<Option<Instant>>,
     /// The newest view that was known when this ring began.

@@ -168,7 +168,7 @@ impl Monitor {
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
         // A joining server briefly knows no cluster after it starts. That is not a fault.
         let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
-        let overdue_witnesses = self.registers.overdue_witnesses();
+        let overdue_witnesses = self.registers.disk_check.overdue_witnesses();
         let facts = Facts {
             exclusion: if is_joining { None } else { peers.exclusion.get() },
             awaits_far_views: peers.exclusion.get().is_none() && peers.far.are_views_overdue(),

@@ -171,13 +171,16 @@ impl Server {
     }
 
     /// Waits until a *lone* server, a cluster of one, accepts commands on registers. It first waits for a cluster that
-    /// may claim it as a member. Any other server waits until it has asked its peers for the revoked clients.
+    /// may claim it as a member. Any other server waits until it has asked its peers for the revoked clients, and
+    /// after a restart about its disk.
     pub(crate) async fn settle_alone(&self) {
         self.knows_revoked.cancelled().await;
         let waits = || {
             let dispatcher = self.net.service().dispatcher();
             let is_checking = self.parts.replica.voting() == Voting::Checking;
-            is_checking && dispatcher.membership.entered.is_alone() && dispatcher.registers.check().is_ok()
+            let may_be_claimed =
+                dispatcher.membership.entered.is_alone() && dispatcher.registers.check().is_ok();
+            is_checking && (may_be_claimed || !self.net.service().is_open())
         };
         while waits() && self.parts.start.elapsed() < SETTLE_MAX {
             sleep(SETTLE_POLL).await;

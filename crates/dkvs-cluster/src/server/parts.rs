@@ -28,6 +28,7 @@ use crate::dispatch::Dispatcher;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::membership::Membership;
 use crate::membership::rollback_detection;
+use crate::membership::rollback_detection::disk_check::DiskCheck;
 use crate::observation::activity::Activity;
 use crate::observation::metrics::Metrics;
 use crate::observation::status::Status;
@@ -127,6 +128,7 @@ impl ServerParts {
             has_handed_over: Cell::new(false),
             is_dispensable: Cell::new(false),
             is_count_frozen: Cell::new(false),
+            disk_check: Rc::new(DiskCheck::new(owners.clone(), views.clone(), config.ping_interval)),
             claim_checked_at: Cell::new(None),
             entered: views.view(),
             greeted: Notify::new(),
@@ -135,8 +137,7 @@ impl ServerParts {
             .map(|before| before.for_next_ring(owners.clone()))
             .unwrap_or_else(|| Coordinator::new(owners.clone(), metrics.clock.clone(), config));
         let registers = Rc::new(Registers::new(
-            owners.clone(),
-            views.clone(),
+            &membership,
             config.clone(),
             metrics.registers.clone(),
             metrics.clock.clone(),

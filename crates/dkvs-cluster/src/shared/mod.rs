@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`owners`] | one interface to local and remote copies |
+//! | [`lost_writes`] | fetches what a rolled-back disk lacks of a key, before it counts in a put |
 //! | [`runs`] | divides a bulk write among the owners |
 //! | [`peers`] | calls to other servers, and the failure detector |
 //! | [`datacenters`] | the lag of other datacenters, and the staggering of anti-entropy with them |
@@ -14,6 +15,8 @@
 //! | [`gc_schedule`] | when this server leads tombstone GC, for either kind |
 
 pub(crate) mod owners;
+
+mod lost_writes;
 
 pub(crate) mod runs;
 

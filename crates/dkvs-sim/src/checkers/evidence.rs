@@ -28,7 +28,8 @@
 //! - The second operation does not touch an *unsettled* time of the key. Such a time lasts from the damage of
 //!   an owner's disk until the end of the first repair that was called after it. Flipped bits do not unsettle
 //!   gets: the owner notices its loss, and answers no get until it has the records of all other owners. It
-//!   may take part in writes, which then replace less than they should.
+//!   may take part in writes, which then replace less than they should. The same holds for a rollback that its
+//!   server has to notice.
 //! - The effect of the first operation is not *at risk* ([`Key::at_risk`]). It is at risk when as many owners
 //!   were damaged since the call as had to hold it. After a repair, all N owners hold it.
 //! - If the first operation is a get, no damage happened during it. An owner might have answered before the
@@ -396,7 +397,7 @@ impl<'a> Key<'a> {
     }
 
     /// Whether the operation touched a time between a damage of the key and its repair. Gets ignore flipped
-    /// bits.
+    /// bits, and the rollbacks that a server has to notice.
     #[must_use]
     pub fn is_unsettled(&self, op: &Operation) -> bool {
         self.care.get(&op.n).is_some_and(|care| match op.action {
@@ -470,7 +471,11 @@ impl Care {
             return Self { damage, repairs, unsettled: Vec::new(), unsettled_for_gets: Vec::new() };
         }
         let unsettled = damage.iter().map(|&(at, _)| (at, repaired_after(at))).collect();
-        let is_unseen = |damage: &&Damage| !matches!(damage, Damage::Flipped { .. });
+        let is_unseen = |damage: &&Damage| match **damage {
+            Damage::Wiped { .. } | Damage::Unflushed { .. } => true,
+            Damage::Restored { guarded_n_max, .. } => n > guarded_n_max,
+            Damage::Flipped { .. } => false,
+        };
         let unseen = history.damage.iter().filter(is_unseen).filter_map(|damage| damaged(damage, key.name));
         let unsettled_for_gets = unseen.filter(is_owners).map(|(at, _)| (at, repaired_after(at))).collect();
         Self { damage, repairs, unsettled, unsettled_for_gets }

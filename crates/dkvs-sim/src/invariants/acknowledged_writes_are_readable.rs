@@ -7,7 +7,7 @@
 //! context and was called before the get returned. An expired value may be hidden, but the get must still
 //! cover it.
 //!
-//! After a disk was emptied, restored or cut off before a flush, the claim holds again from the first read
+//! After a disk was emptied, restored unnoticed or cut off before a flush, the claim holds again from the first read
 //! with R = N that was called after the damage. Until then a get may meet the damaged owner, and another one
 //! that the write had not reached. A flipped bit is no excuse for earlier writes, because the owner notices
 //! it. A write is excused for good if W or more owners were damaged since its call, with no read from all

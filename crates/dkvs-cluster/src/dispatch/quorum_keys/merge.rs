@@ -36,8 +36,10 @@ impl Dispatcher {
             self.owners.replica.pieces.client_asked();
         }
         // Only background work sends `PIECE_LEN` entries or more. Such a batch is throttled, so it needs a task.
+        let may_be_put = entries.len() < PIECE_LEN;
         let replica = &self.owners.replica;
-        if entries.len() < PIECE_LEN
+        if may_be_put
+            && !self.owners.may_have_lost_writes()
             && replica.may_merge()
             && replica.load_now(entries.iter().map(|entry| &entry.key))
         {
@@ -49,6 +51,9 @@ impl Dispatcher {
         }
         let dispatcher = self.clone();
         self.spawn_unboxed(async move {
+            if may_be_put {
+                dispatcher.owners.fetch_lost_writes(entries.iter().map(|entry| &entry.key)).await;
+            }
             let merged = dispatcher.owners.merge_received(from, &entries, options, &lease).await;
             dispatcher.merged(merged, client_since, reply);
         });

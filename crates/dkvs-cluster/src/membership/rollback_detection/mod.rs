@@ -8,23 +8,25 @@
 //!   before GC removes tombstones:   each server increments its count, and all servers store all counts
 //!   at startup:                     ask the peers for this disk's count ──> above the local count: rolled back
 //! ```
-//! A restarted server holds requests and background work until a peer has sent its view and that count. If no peer
-//! replies soon, the server starts serving and keeps asking, so a cluster's last survivor stays usable. Its count is
-//! frozen until a reply comes: if it rose meanwhile, a peer would report the new value, and the disk would look rolled
-//! back.
+//! A rollback without GC in between shows in the disk's vote counter, which a [`witness`], a peer that stores a disk's
+//! counters, reports in the same way. Such a disk can resurrect nothing, so the [`disk_check`] only takes its vote, and
+//! it counts in no read until it is repaired.
 //!
-//! [`far`] extends the check to another datacenter. A rollback without GC in between shows in the disk's vote counter,
-//! which a [`witness`], a peer that stores a disk's counters, reports in the same way. Such a disk can resurrect
-//! nothing, so it only loses its vote, and counts in no read until it is repaired. A machine that is reverted with its
-//! memory has no startup, and [`crate::shared::peers`] detects it.
+//! A server that starts holds its requests and background work until each peer has sent its view and both counters, or
+//! is absent. The first answers may come from the peers that know least. If all are absent, the server starts serving
+//! and keeps asking, so a cluster's last survivor stays usable. Its GC count is frozen until a reply comes: if it rose
+//! meanwhile, a peer would report the new value, and the disk would look rolled back.
+//!
+//! [`far`] extends the check to another datacenter. A machine that is reverted with its memory has no startup, and
+//! [`crate::shared::peers`] detects it.
 
-pub(crate) mod witness;
+mod witness;
+
+pub(crate) mod disk_check;
 
 pub(crate) mod far;
 
 use std::cell::Cell;
-use std::pin::pin;
-use std::time::Duration;
 
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::ring::servers::ServerIndex;
@@ -36,7 +38,7 @@ use dkvs_replica::membership::Views;
 use dkvs_storage::Start;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::witness::{ANSWER_MAX, Counter, highest_seen};
 use crate::membership::Membership;
@@ -45,9 +47,6 @@ use crate::shared::peers::{CAPACITY_PAUSE, another_question};
 
 /// The most attempts at one request while the peer is overloaded.
 const CAPACITY_TRIES: u32 = 20;
-
-/// How long requests wait for a peer's verdict. It is short, so that clients do not conclude that this server is dead.
-const ALONE_AFTER: Duration = Duration::from_millis(200);
 
 /// Increments every server's GC count, and stores all counts on all servers.
 pub(crate) async fn count_all(owners: &Owners, views: &Views) -> Result<(), (ServerIndex, OwnerAnswer)> {
@@ -84,67 +83,73 @@ pub(crate) async fn ask(
     }
 }
 
-/// Asks the peers for their view and this disk's count. Adopts a newer view, and returns false if the disk was rolled
-/// back. Calls `when_alone` if there is no verdict after [`ALONE_AFTER`].
+/// What the peers say about a disk's GC count.
+enum Verdict {
+    /// No peer has answered.
+    Unknown,
+    /// No peer that has answered knows a higher count.
+    Latest,
+    RolledBack,
+}
+
+/// Asks the peers for their view and this disk's counters, until at least one answers. Adopts a newer view, and returns
+/// false if the disk has missed a round of GC. Calls `when_alone` each time that all peers were absent.
 pub(crate) async fn verify_disk(membership: &Membership, start: Start, when_alone: impl Fn()) -> bool {
+    let peers = &membership.owners.peers;
     // A disk may have been too full to store an id. Such a disk has never taken part in GC.
     let Ok((disk, own)) = membership.views.own_count().await else { return true };
     membership.is_count_frozen.set(start != Start::New);
-    let mut verdict = pin!(async {
-        let seen = count_seen_by_peers(membership, start, disk).await;
-        membership.is_count_frozen.set(false);
-        seen <= own || start == Start::New
-    });
-    if let Ok(is_latest) = timeout(ALONE_AFTER, &mut verdict).await {
-        return is_latest;
-    }
-    when_alone();
-    verdict.await
-}
-
-/// Polls the peers until at least one answers. Returns the first nonzero GC count that a peer reports for `disk`, or 0
-/// if there is none.
-async fn count_seen_by_peers(membership: &Membership, start: Start, disk: DiskId) -> u64 {
-    let peers = &membership.owners.peers;
     // No peer has a count for a new disk. A server on a new disk only needs the view, which its neighbors have.
     let mut asks_all = start != Start::New || !peers.is_large();
+    let is_higher = |seen: u64| start != Start::New && seen > own;
     while peers.others().next().is_some() {
         let next_round = Instant::now() + ANSWER_MAX;
-        let has_met = Cell::new(false);
-        // `meet` exchanges views. It and the request for the count are sequential, because a server may admit only one
-        // call at a time.
-        let ask = async |server| {
-            let _visit = peers.visit(server).await;
-            if peers.is_neighbor(server) || !has_met.get() {
-                membership.meet(server).await?;
-                has_met.set(true);
-            }
-            // The registers ask this too, but only after reads have been let in.
-            let replica = &membership.owners.replica;
-            if start != Start::New
-                && peers.ring.features().has_met()
-                && highest_seen(peers, server, Counter::Votes, disk).await.ok()? > replica.vote_counter_due()
-            {
-                replica.lose_vote();
-            }
-            highest_seen(peers, server, Counter::GcRounds, disk).await.ok()
-        };
-        let servers = peers.successors().filter(move |&server| asks_all || peers.is_neighbor(server));
+        let (verdict, ()) = tokio::join!(
+            biased;
+            compare_gc_count(membership, disk, asks_all, is_higher),
+            membership.disk_check.hear_all(),
+        );
+        match verdict {
+            Verdict::Unknown => when_alone(),
+            Verdict::Latest => break,
+            Verdict::RolledBack => return false,
+        }
         asks_all = true;
-        let mut asked: FuturesUnordered<_> = servers.map(ask).collect();
-        let mut is_answered = false;
-        while let Some(answer) = asked.next().await {
-            match answer {
-                // A peer with a new disk knows no counts, so wait for the other peers too.
-                Some(0) => is_answered = true,
-                Some(count) => return count,
-                None => {}
-            }
-        }
-        if is_answered {
-            break;
-        }
         sleep_until(next_round).await;
     }
-    0
+    membership.is_count_frozen.set(false);
+    true
+}
+
+/// Exchanges views with all peers, or only with the neighbors, and asks them once for the GC count of `disk`.
+async fn compare_gc_count(
+    membership: &Membership,
+    disk: DiskId,
+    asks_all: bool,
+    is_higher: impl Fn(u64) -> bool,
+) -> Verdict {
+    let peers = &membership.owners.peers;
+    let has_met = Cell::new(false);
+    // `meet` exchanges views. It and the request for the count are sequential, because a server may admit only one call
+    // at a time.
+    let ask = async |server| {
+        let _visit = peers.visit(server).await;
+        if peers.is_neighbor(server) || !has_met.get() {
+            membership.meet(server).await?;
+            has_met.set(true);
+        }
+        highest_seen(peers, server, Counter::GcRounds, disk).await.ok()
+    };
+    let servers = peers.successors().filter(|&server| asks_all || peers.is_neighbor(server));
+    let mut asked: FuturesUnordered<_> = servers.map(ask).collect();
+    let mut verdict = Verdict::Unknown;
+    while let Some(answer) = asked.next().await {
+        match answer {
+            Some(seen) if is_higher(seen) => return Verdict::RolledBack,
+            // This peer may have a new disk, or have been rolled back too, so the others must be heard as well.
+            Some(_) => verdict = Verdict::Latest,
+            None => {}
+        }
+    }
+    verdict
 }

@@ -18,17 +18,17 @@ use crate::shared::peers::{Peers, another_question};
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
-pub(crate) enum Counter {
+pub(super) enum Counter {
     /// Counts rounds of tombstone GC. A disk that has missed a round may resurrect deleted values, so it must not
     /// serve.
     GcRounds,
-    /// Counts votes on registers. A disk that has lost a vote may contradict itself, so it [must not
-    /// vote](crate::requests::register).
+    /// Counts votes on registers, and the time up to the last write. A disk that has lost some of them may contradict
+    /// itself, so it [must not count](super::disk_check).
     Votes,
 }
 
 /// The highest value of a disk's counter that a witness has stored; 0 if it knows none.
-pub(crate) async fn highest_seen(
+pub(super) async fn highest_seen(
     peers: &Peers,
     witness: ServerIndex,
     counter: Counter,
@@ -46,6 +46,6 @@ pub(crate) async fn highest_seen(
 /// Checks that a witness can be trusted, by pinging it. A server on an empty or wrong disk has no counters stored, so
 /// it would report 0 and hide a rollback. But it refuses pings: only a server with this view and its own disk answers
 /// them.
-pub(crate) async fn check_own_disk(peers: &Peers, witness: ServerIndex) -> Result<(), OwnerAnswer> {
+pub(super) async fn check_own_disk(peers: &Peers, witness: ServerIndex) -> Result<(), OwnerAnswer> {
     peers.ask(witness, Ask::Ping, Instant::now() + ANSWER_MAX).await.map(drop)
 }

@@ -128,9 +128,10 @@ impl Coordinator {
     }
 
     /// Plans a put that may join a batch. Only a strict (not sloppy) put of a key that this server owns qualifies, and
-    /// only if it waits neither for another datacenter nor for the time.
+    /// only if it waits neither for another datacenter, nor for the time, nor for lost writes.
     fn plan_for_batch(&self, request: &PutRequest) -> Option<PutPlan> {
-        if request.put.sloppy || (has_ttl(&request.put) && self.expects_witnesses()) {
+        let awaits_time = has_ttl(&request.put) && self.expects_witnesses();
+        if request.put.sloppy || awaits_time || self.owners.may_have_lost_writes() {
             return None;
         }
         let plan = self.plan(request).ok()?;
@@ -191,6 +192,10 @@ impl Coordinator {
         }
         if has_ttl(put) {
             self.await_witnesses(times.impatient).await;
+        }
+        if put.context.is_none() && plan.hint_for.is_none() {
+            let fetched = times.deadline.run(lease, self.owners.fetch_lost_writes([&put.key])).await;
+            fetched.ok_or_else(|| self.too_late(w, *times))?;
         }
         let in_use = self.owners.replica.in_use().begin(&put.key);
         if plan.hint_for.is_none() {

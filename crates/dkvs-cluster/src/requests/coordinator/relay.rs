@@ -16,7 +16,7 @@ use std::time::Duration;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::replica::{Entry, ReplicaAnswer};
+use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
 use dkvs_replica::{Merged, ReplicaError, WriteOptions};
 use futures::future::{join_all, maybe_done};
 use tokio::time::{Instant, sleep};
@@ -44,6 +44,9 @@ impl Coordinator {
         let shares = owners.near_shares(&entries, options.copies);
         let permit = self.background_bytes.try_take(shares.len() * CALL_LEN + len_of(&entries));
         let entries = without_digests(entries);
+        if options.cause != Cause::CatchUp {
+            owners.fetch_lost_writes(entries.iter().map(|entry| &entry.key)).await;
+        }
         // Merge locally before passing anything on, because that validates the lease and the records.
         let Merged { missed, commit } = match owners.merge_received(from, &entries, options, &lease).await {
             Ok(merged) => merged,

@@ -55,7 +55,7 @@ impl Registers {
     ) {
         let replica = &self.owners.replica;
         replica.hear_counter(count);
-        if replica.voting() == Voting::Checking && !self.is_check_stuck() {
+        if replica.voting() == Voting::Checking && !self.disk_check.is_stuck() {
             // The check that this disk has lost no votes ends in a moment, and `Overloaded` makes the proposer ask
             // again.
             return answer(Err(Refusal::Overloaded));
@@ -135,7 +135,7 @@ impl Registers {
         let commit = cast.iter().map(|(_, commit)| *commit).max().unwrap_or(0);
         // Weak, because the replica keeps this closure.
         let replica = Rc::downgrade(&self.owners.replica);
-        let disk = self.disk();
+        let disk = self.disk_check.disk();
         self.owners.replica.after(commit, move |done| {
             let count =
                 VoteCount { disk, count: replica.upgrade().map_or(0, |replica| replica.vote_counter()) };

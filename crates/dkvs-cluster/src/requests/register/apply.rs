@@ -130,7 +130,7 @@ impl Registers {
     /// Reads the cluster's time. Its `timekeeper` names this server if the time comes from its own clock.
     pub(super) fn read_clock(&self) -> Reading {
         let time = self.clock.time();
-        let timekeeper = if time.is_own() { self.disk().bits() } else { NO_TIMEKEEPER };
+        let timekeeper = if time.is_own() { self.disk_check.disk().bits() } else { NO_TIMEKEEPER };
         Reading { now: time.now, earliest: time.earliest, timekeeper }
     }
 

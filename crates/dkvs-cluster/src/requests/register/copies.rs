@@ -120,10 +120,7 @@ impl Registers {
             .await
             .map_err(ReplicaError::refusal)?;
         replica.all_done(false).await.map_err(ReplicaError::refusal)?;
-        Ok(ReplicaAnswer::Voted {
-            count: self.vote_count_for(sender, self.vote_count()),
-            votes: votes.into_inner(),
-        })
+        Ok(ReplicaAnswer::Voted { count: self.vote_count_for(sender), votes: votes.into_inner() })
     }
 }
 

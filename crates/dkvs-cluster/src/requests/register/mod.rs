@@ -15,7 +15,6 @@
 //! - [`runs`] decides changes of many registers together.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption. [`evict`] deletes for eviction.
 //! - [`pages`] transfers and garbage-collects the pages of large collections. [`bundles`] are trees of pages too.
-//! - [`rollback`] keeps a disk that has lost votes from casting more.
 //!
 //! A *group* is the registers that have the same owners, and a *round* is a proposer's ballot for a whole group. A
 //! [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
@@ -54,8 +53,6 @@ mod sweep;
 
 mod evict;
 
-mod rollback;
-
 pub(crate) mod metrics;
 
 use std::cell::RefCell;
@@ -69,7 +66,6 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::limits::KEY_LEN_MAX;
-use dkvs_core::membership::view::DiskId;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::clocks::Time;
@@ -91,9 +87,10 @@ pub(crate) use self::pages::largest::Largest;
 use self::pages::missed::Missed;
 pub(crate) use self::queue::decode;
 use self::queue::{Queue, QueuedCommand, Request};
-use self::rollback::DiskCheck;
 use self::votes::{UnsentQuestions, VoteOutbox};
 use crate::config::ServerConfig;
+use crate::membership::Membership;
+use crate::membership::rollback_detection::disk_check::DiskCheck;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::owners::Owners;
 
@@ -123,7 +120,8 @@ pub(crate) struct Registers {
     /// The messages in flight to each acceptor, indexed by `ServerIndex`.
     outboxes: Vec<VoteOutbox>,
     unsent: UnsentQuestions,
-    disk_check: DiskCheck,
+    /// Keeps a disk that has lost votes from casting more.
+    pub(crate) disk_check: Rc<DiskCheck>,
     catch_ups: CatchUps,
     missed: Missed,
     /// The sizes to which eviction requires bundles to shrink, by database.
@@ -133,8 +131,7 @@ pub(crate) struct Registers {
 
 impl Registers {
     pub(crate) fn new(
-        owners: Rc<Owners>,
-        views: Rc<Views>,
+        Membership { owners, views, disk_check, .. }: &Membership,
         config: Rc<ServerConfig>,
         metrics: Arc<RegisterMetrics>,
         clock: Arc<ClusterClock>,
@@ -143,11 +140,11 @@ impl Registers {
     ) -> Self {
         Self {
             outboxes: owners.peers.ring.servers().iter().map(|_| VoteOutbox::default()).collect(),
-            disk_check: DiskCheck::new(&owners.peers.ring, &views.view()),
+            disk_check: disk_check.clone(),
             catch_ups: CatchUps::new(config.repair_bytes_per_s_max),
             missed: Missed::new(owners.replica.voting()),
-            owners,
-            views,
+            owners: owners.clone(),
+            views: views.clone(),
             config,
             metrics,
             clock,
@@ -167,8 +164,9 @@ impl Registers {
     /// Runs the background work of registers, until dropped.
     pub(crate) async fn run(self: Rc<Self>) {
         let others = async {
-            self.confirm_disk().await;
-            tokio::join!(biased; self.tell_counter(), self.find_missed(), self.repair_corrupt(), self.sweep());
+            self.disk_check.confirm().await;
+            let tell_counter = self.disk_check.tell_counter();
+            tokio::join!(biased; tell_counter, self.find_missed(), self.repair_corrupt(), self.sweep());
         };
         tokio::join!(biased; self.publish_totals(), self.maintain_pages(), others);
     }
@@ -224,15 +222,9 @@ impl Registers {
         group.owners.iter().copied().find(is_able)
     }
 
-    /// This disk's vote counter, which peers store so that they can detect if the disk loses votes.
-    fn vote_count(&self) -> VoteCount {
-        VoteCount { disk: self.disk(), count: self.owners.replica.vote_counter() }
-    }
-
-    /// This server's disk id, or 0 if it could not be stored. The placeholder is harmless, because such a server cannot
-    /// store votes either.
-    fn disk(&self) -> DiskId {
-        self.views.known_disk().unwrap_or(DiskId::from_bits(0))
+    /// The vote counter that a message to `server` carries.
+    fn vote_count_for(&self, server: ServerIndex) -> VoteCount {
+        self.disk_check.vote_count_for(server, self.disk_check.vote_count())
     }
 
     fn call_deadline(&self) -> Instant {

@@ -180,10 +180,7 @@ impl Registers {
         let visited = replica.visit_run(RecordKind::Register, &names, Pacing::of(removes), &vote).await;
         visited.map_err(ReplicaError::refusal)?;
         replica.done(last_commit.get()).await.map_err(|error| ReplicaError::from(error).refusal())?;
-        Ok(ReplicaAnswer::Voted {
-            count: self.vote_count_for(proposer, self.vote_count()),
-            votes: cast.into_inner(),
-        })
+        Ok(ReplicaAnswer::Voted { count: self.vote_count_for(proposer), votes: cast.into_inner() })
     }
 }
 
@@ -372,7 +369,7 @@ impl<'a> RunProposer<'a> {
         let groups = Vec::from_iter(candidates.map(|candidate| candidate.group));
         let ask = async |(owner, indices): (ServerIndex, Vec<usize>)| {
             let ask = RegisterAsk::VoteRun {
-                count: registers.vote_count_for(owner, registers.vote_count()),
+                count: registers.vote_count_for(owner),
                 votes: indices.iter().map(|&index| question(index)).collect(),
                 removes: self.removes,
             };

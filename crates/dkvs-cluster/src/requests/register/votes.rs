@@ -162,8 +162,7 @@ impl Registers {
     async fn send(self: &Rc<Self>, VoteMessage { to, votes, questions, len }: VoteMessage) {
         let outbox = &self.outboxes[to.as_usize()];
         let awaited_until = questions.iter().map(|question| question.deadline).max();
-        let ask =
-            Ask::Register(RegisterAsk::Votes { count: self.vote_count_for(to, self.vote_count()), votes });
+        let ask = Ask::Register(RegisterAsk::Votes { count: self.vote_count_for(to), votes });
         let asked_at = Instant::now();
         // Extend the deadline for a slow acceptor, so that it is neither marked as down nor sent the states again.
         let extension = Some(Extension { step: CALL_MAX, limit: asked_at + self.config.timeout_max });

@@ -90,6 +90,8 @@ pub(super) struct Registers {
     uncounted_time: std::time::Duration,
     /// Whether anti-entropy has brought all quorum keys of the other owners since `trust` last changed.
     is_repaired: bool,
+    /// Whether a recovery has ended the disk's loss of trust before its quorum keys were repaired.
+    owes_repair: bool,
     /// The disks whose servers have confirmed `counter_found`.
     witnesses: BTreeSet<DiskId>,
     /// The highest vote counter received from each other disk.
@@ -171,6 +173,7 @@ impl Registers {
             has_uncounted_writes: false,
             uncounted_time: std::time::Duration::ZERO,
             is_repaired: false,
+            owes_repair: false,
             witnesses: BTreeSet::new(),
             heard: note.heard.into_iter().collect(),
             cached_rows: None,

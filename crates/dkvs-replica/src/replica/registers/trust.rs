@@ -6,7 +6,7 @@
 //! rollback. The server then stops voting, and counts in no read until anti-entropy has repaired it.
 //!
 //! In a *recovery*, an operator lets all servers vote again with what they hold. It raises every counter above all
-//! values that were sent before it, so all disks pass that check again.
+//! values that were sent before it, so all disks pass that check again. Their quorum keys still need the repair.
 
 use std::time::Duration;
 
@@ -43,6 +43,7 @@ impl Replica {
             Some(before) if before == recoveries => return,
             // After a new recovery, a disk that has lost votes is checked again, and may then vote.
             Some(_) if registers.trust == Trust::Lost => {
+                registers.owes_repair = !registers.is_repaired;
                 registers.trust = Trust::Unproven;
                 registers.voting = Voting::Checking;
             }
@@ -66,7 +67,7 @@ impl Replica {
     /// could miss them.
     pub fn check_up_to_date(&self) -> Result<(), Refusal> {
         let registers = &self.state.borrow().registers;
-        if registers.trust == Trust::Proven || registers.is_repaired {
+        if registers.is_repaired || registers.trust == Trust::Proven && !registers.owes_repair {
             Ok(())
         } else {
             Err(Refusal::Storage(UNREPAIRED.into()))
@@ -75,7 +76,9 @@ impl Replica {
 
     /// Notes that this disk has received all quorum keys that the other owners have.
     pub fn note_repaired(&self) {
-        self.state.borrow_mut().registers.is_repaired = true;
+        let registers = &mut self.state.borrow_mut().registers;
+        registers.is_repaired = true;
+        registers.owes_repair = false;
     }
 
     /// Counts a tick of this length, and raises the counter if keys have changed. It rises by all time since its last

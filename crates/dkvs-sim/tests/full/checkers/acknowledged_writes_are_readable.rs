@@ -154,6 +154,13 @@ fn a_wiped_owner_excuses_gets_until_the_key_is_repaired() {
 }
 
 #[test]
+fn a_rollback_that_has_a_witness_excuses_only_the_gets_of_extra_copies() {
+    let restored = |title, copies| Story::of(title).put(1).dot("A1").restore_guarding('A', 5, copies);
+    restored("with the cluster's N", 3).get("", "").breaks(CLAIM);
+    restored("with a larger N", 2).get("", "").keeps(CLAIM);
+}
+
+#[test]
 fn a_flipped_record_excuses_no_get_as_its_owner_sees_it() {
     let flipped = |title| Story::of(title).put(1).dot("A1").flip('A', "k");
     flipped("before the repair").get("", "").breaks(CLAIM);

@@ -353,8 +353,15 @@ impl Story {
         self.damage(|at| Damage::Wiped { server: server(letter), at })
     }
 
+    /// A rollback that its server need not notice.
     pub(crate) fn restore(self, letter: char, back_to: u64) -> Self {
-        self.damage(|at| Damage::Restored { server: server(letter), at, back_to: back_to * 1_000 })
+        self.restore_guarding(letter, back_to, 0)
+    }
+
+    /// A rollback that its server has to notice, in a cluster with `guarded_n_max` copies.
+    pub(crate) fn restore_guarding(self, letter: char, back_to: u64, guarded_n_max: usize) -> Self {
+        let back_to = back_to * 1_000;
+        self.damage(|at| Damage::Restored { server: server(letter), at, back_to, guarded_n_max })
     }
 
     pub(crate) fn cut_off(self, letter: char) -> Self {

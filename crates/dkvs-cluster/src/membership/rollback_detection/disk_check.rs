@@ -1,86 +1,110 @@
-//! Keeps a disk that has lost votes from casting more.
+//! The check that a disk has lost no vote on a register, and no write of a quorum key.
 //!
-//! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but an
-//! older copy has the right id. So each disk counts its commits with votes, and the time up to its last
-//! write. The other servers, its *witnesses*, store that vote counter:
+//! A quorum that includes such a disk may miss what it has acknowledged. The view's disk ids expose an empty disk, but
+//! an older copy has the right id. So each disk counts its commits with votes, and the time up to its last write. The
+//! other servers, its *witnesses*, store that vote counter:
 //!
 //! ```text
 //!   all the time:   votes carry the counter, and a server sends each rise: to its neighbors within a second,
 //!                   and to the others round robin
-//!   at the start:   ask all others for it ──> one knows a higher one: this server votes no more
+//!   at the start:   ask all others for it ──> one knows a higher one: this server votes no more, and its quorum keys
+//!                                             count in no read until they are repaired
 //! ```
-//! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. The server asks the remaining witnesses
-//! when they come back. Until then it sends them no counter, because a new value would overwrite the old one, which is
-//! their evidence of lost votes.
+//! A server takes no request until each witness has answered or is absent. To vote, it also needs the confirmations
+//! that [`dkvs_core::membership::witnesses`] demands. It asks the remaining witnesses when they come back. Until
+//! then it sends them no counter, because a new value would overwrite the old one, which is their evidence.
 //!
 //! A lone server has no witnesses. On a new or copied disk it may be a member that has forgotten its cluster, so it
-//! waits long enough for the members to [push their view](crate::membership) to it.
+//! votes only when the members have had time to [push their view](crate::membership) to it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::rc::Rc;
 use std::time::Duration;
 
-use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::membership::view::DiskId;
 use dkvs_core::membership::witnesses::{Testimony, is_confirmed};
-use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{RegisterAsk, VoteCount, Voting};
 use dkvs_proto::message::replica::Ask;
+use dkvs_replica::membership::Views;
 use futures::StreamExt;
 use futures::stream::{self, select_all};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Registers;
-use crate::membership::rollback_detection::witness::{Counter, check_own_disk, highest_seen};
+use super::witness::{Counter, check_own_disk, highest_seen};
+use crate::shared::owners::Owners;
 use crate::shared::peers::ROUND_ROBIN_PINGS;
+
+/// Timeout of a call that tells the counter. The witness has to store it.
+const TELL_MAX: Duration = Duration::from_secs(2);
 
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
-/// How many witnesses are asked concurrently after a start. These first requests are not paced, because votes wait for
-/// them.
+/// How many witnesses are asked concurrently after a start. These first requests are not paced, because clients wait
+/// for them.
 const WITNESSES_AT_ONCE: usize = 8;
 
 /// A check that takes longer is reported as overdue. Servers that start together have reached each other by then.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 
-/// Before this much time has passed, a server that is down may simply be starting later than this one.
+/// Before this much time has passed, a server that is down may simply be starting later than this one, and one on
+/// another ring may be about to learn this view.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 /// The check of this server's disk, on one ring.
-pub(super) struct DiskCheck {
+pub(crate) struct DiskCheck {
+    owners: Rc<Owners>,
+    views: Rc<Views>,
+    ping_interval: Duration,
     /// The servers' disks, indexed by `ServerIndex`.
     disks: Vec<Option<DiskId>>,
     /// Each witness's latest answer, indexed by `ServerIndex`.
     testimonies: RefCell<Vec<Testimony>>,
     is_overdue: Cell<bool>,
+    start: Instant,
 }
 
 impl DiskCheck {
-    pub(super) fn new(ring: &Ring, view: &View) -> Self {
+    pub(crate) fn new(owners: Rc<Owners>, views: Rc<Views>, ping_interval: Duration) -> Self {
+        let servers = owners.peers.ring.servers();
+        let view = views.view();
         Self {
-            disks: ring.servers().iter().map(|entry| view.disks.get(&entry.name).copied()).collect(),
-            testimonies: RefCell::new(vec![Testimony::Awaited; ring.servers().len()]),
+            disks: servers.iter().map(|entry| view.disks.get(&entry.name).copied()).collect(),
+            testimonies: RefCell::new(vec![Testimony::Awaited; servers.len()]),
             is_overdue: Cell::new(false),
+            start: Instant::now(),
+            owners,
+            views,
+            ping_interval,
         }
     }
-}
 
-impl Registers {
+    /// Asks each witness that has yet to confirm the disk. Returns when all have answered or are absent, or one has
+    /// shown a rollback.
+    pub(super) async fn hear_all(&self) {
+        // Servers store no counters before they have met.
+        if self.owners.peers.ring.features().has_met() {
+            self.testimonies.borrow_mut().fill(Testimony::Awaited);
+            self.hear_until(|all| !all.contains(&Testimony::Awaited)).await;
+        }
+    }
+
     /// Waits until this server's disk is confirmed and may vote, which may never happen.
-    pub(super) async fn confirm_disk(&self) {
+    pub(crate) async fn confirm(&self) {
         let replica = &self.owners.replica;
         if replica.voting() == Voting::Checking && self.owners.peers.others().next().is_none() {
             self.await_members().await;
         } else if replica.voting() == Voting::Checking {
-            let mut heard = pin!(self.hear_witnesses());
-            if timeout(OVERDUE_AFTER, &mut heard).await.is_err() {
-                self.disk_check.is_overdue.set(true);
-                heard.await;
+            let mut confirmed = pin!(self.await_confirmations());
+            if timeout(OVERDUE_AFTER, &mut confirmed).await.is_err() {
+                self.is_overdue.set(true);
+                confirmed.await;
             }
         }
         if replica.voting() != Voting::Yes {
@@ -91,16 +115,27 @@ impl Registers {
     /// The witnesses that this server has long been waiting for, without voting.
     pub(crate) fn overdue_witnesses(&self) -> Vec<ServerName> {
         let peers = &self.owners.peers;
-        let is_overdue = self.disk_check.is_overdue.get() && self.owners.replica.voting() == Voting::Checking;
+        let is_overdue = self.is_overdue.get() && self.owners.replica.voting() == Voting::Checking;
         let missing = peers.others().filter(|&server| is_overdue && !self.has_confirmed(server));
         missing.map(|server| peers.name(server).clone()).collect()
     }
 
-    /// Whether the check of this disk waits for a server that is down, so that it will not end in a moment.
-    pub(super) fn is_check_stuck(&self) -> bool {
+    /// Whether the check waits for a server that is down, so that it will not end in a moment.
+    pub(crate) fn is_stuck(&self) -> bool {
         let peers = &self.owners.peers;
         let is_missed = |server| !self.has_confirmed(server) && !peers.is_up(server);
         self.start.elapsed() >= STUCK_AFTER && peers.others().any(is_missed)
+    }
+
+    /// This disk's vote counter, as far as it is synced.
+    pub(crate) fn vote_count(&self) -> VoteCount {
+        VoteCount { disk: self.disk(), count: self.owners.replica.vote_counter() }
+    }
+
+    /// This server's disk id, or 0 if it could not be stored. The placeholder is harmless, because such a server cannot
+    /// store votes either.
+    pub(crate) fn disk(&self) -> DiskId {
+        self.views.known_disk().unwrap_or(DiskId::from_bits(0))
     }
 
     /// The vote counter to send to a server. It is 0 until that server has reported the counter that it had stored for
@@ -110,24 +145,24 @@ impl Registers {
     }
 
     /// Raises the vote counter for writes, and sends each rise to the other servers, until dropped.
-    pub(super) async fn tell_counter(&self) {
+    pub(crate) async fn tell_counter(&self) {
         let peers = &self.owners.peers;
         let close = self.close_witnesses();
         let tell = async |server| {
             let mut told = 0;
             if !close.contains(&server) && self.has_confirmed(server) {
-                sleep(peers.until_visit(server, self.config.ping_interval * ROUND_ROBIN_PINGS)).await;
+                sleep(peers.until_visit(server, self.ping_interval * ROUND_ROBIN_PINGS)).await;
             }
             while self.owners.replica.voting() == Voting::Yes {
                 if peers.is_up(server) && self.seek_confirmation(server).await {
                     let count = self.vote_count();
                     if count.count > told {
                         let ask = Ask::Register(RegisterAsk::Count(count));
-                        told =
-                            peers.ask(server, ask, self.call_deadline()).await.map_or(told, |_| count.count);
+                        let answer = peers.ask(server, ask, Instant::now() + TELL_MAX).await;
+                        told = answer.map_or(told, |_| count.count);
                     }
                 }
-                let interval = self.config.ping_interval;
+                let interval = self.ping_interval;
                 let is_urgent = close.contains(&server) || !self.has_confirmed(server);
                 sleep(if is_urgent {
                     interval
@@ -140,8 +175,8 @@ impl Registers {
         let tick = async {
             // A lone server has nobody to tell.
             while !close.is_empty() {
-                sleep(self.config.ping_interval).await;
-                self.owners.replica.tick_counter(self.config.ping_interval, peers.has_fresh_contact());
+                sleep(self.ping_interval).await;
+                self.owners.replica.tick_counter(self.ping_interval, peers.has_fresh_contact());
             }
         };
         tokio::join!(biased; tick, join_all_local(peers.others().map(tell)));
@@ -150,20 +185,29 @@ impl Registers {
     /// The disk check of a lone server. If it is really a member, its neighbors ping it within one interval and then
     /// push their view.
     async fn await_members(&self) {
-        let Self { owners, config, .. } = self;
+        let owners = &self.owners;
         if owners.replica.may_be_copy() || owners.replica.vote_counter_due() == 0 {
-            sleep((config.ping_interval * 3 / 2).saturating_sub(owners.peers.now())).await;
+            sleep((self.ping_interval * 3 / 2).saturating_sub(owners.peers.now())).await;
         }
-        if self.check().is_ok() {
+        if owners.peers.check().is_ok() {
             owners.replica.confirm_lone_disk();
         }
     }
 
-    /// Asks all other servers until they have confirmed the disk, or one has shown that it lacks votes.
-    async fn hear_witnesses(&self) {
-        let peers = &self.owners.peers;
+    /// Lets the disk vote once enough witnesses have confirmed it. Returns early if one has shown a rollback.
+    async fn await_confirmations(&self) {
         let replica = &self.owners.replica;
-        let testimonies = &self.disk_check.testimonies;
+        self.hear_until(|all| is_confirmed(all, replica.may_be_copy()) && self.has_close_one_confirmed())
+            .await;
+        if replica.voting() == Voting::Checking {
+            replica.confirm_counter();
+        }
+    }
+
+    /// Asks the other servers until their testimonies are enough, or one has shown a rollback.
+    async fn hear_until(&self, is_enough: impl Fn(&[Testimony]) -> bool) {
+        let peers = &self.owners.peers;
+        let testimonies = &self.testimonies;
         let first_round = &Semaphore::new(WITNESSES_AT_ONCE);
         // Each witness is asked again and again, until it confirms. `last` is its previous answer.
         let attempts = |server: ServerIndex| {
@@ -185,10 +229,11 @@ impl Registers {
             }))
         };
         let mut attempts = select_all(peers.successors().map(attempts));
-        while attempts.next().await.is_some() && replica.voting() == Voting::Checking {
+        while self.owners.replica.voting() == Voting::Checking {
             let all: Vec<_> = peers.others().map(|server| testimonies.borrow()[server.as_usize()]).collect();
-            if is_confirmed(&all, replica.may_be_copy()) && self.has_close_one_confirmed() {
-                return replica.confirm_counter();
+            // The attempts end when all witnesses have confirmed, which is always enough.
+            if is_enough(&all) || attempts.next().await.is_none() {
+                return;
             }
         }
     }
@@ -217,6 +262,9 @@ impl Registers {
         let replica = &self.owners.replica;
         let silence = |reason| match reason {
             OwnerAnswer::Refused(Refusal::Overloaded) => Testimony::Awaited,
+            OwnerAnswer::Refused(Refusal::WrongRing { .. }) if self.start.elapsed() < STUCK_AFTER => {
+                Testimony::Awaited
+            }
             OwnerAnswer::Refused(_)
             | OwnerAnswer::TimedOut
             | OwnerAnswer::NoStream { .. }
@@ -235,7 +283,7 @@ impl Registers {
         if ask_counter().await? != heard {
             return Err(Testimony::Awaited);
         }
-        if let Some(disk) = self.disk_check.disks[server.as_usize()] {
+        if let Some(disk) = self.disks[server.as_usize()] {
             replica.hear_witness(disk, heard);
         }
         Ok(())
@@ -266,6 +314,6 @@ impl Registers {
     }
 
     fn has_confirmed(&self, server: ServerIndex) -> bool {
-        self.disk_check.disks[server.as_usize()].is_some_and(|disk| self.owners.replica.is_confirmed_by(disk))
+        self.disks[server.as_usize()].is_some_and(|disk| self.owners.replica.is_confirmed_by(disk))
     }
 }
