@@ -104,7 +104,9 @@ mod network {
 
 mod notifications {
     mod broadcast_stories;
+    mod counts_stories;
     mod pubsub_stories;
+    mod teams_stories;
     mod tracking_stories;
 }
 

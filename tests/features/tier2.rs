@@ -117,6 +117,7 @@ mod network {
 mod notifications {
     mod keyspace_tier2;
     mod pubsub_tier2;
+    mod restarts_tier2;
 }
 
 mod quorums {

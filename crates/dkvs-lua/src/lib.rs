@@ -24,6 +24,7 @@ mod meter;
 mod native;
 mod number;
 mod proxy;
+mod publishing;
 mod rand48;
 mod register;
 mod script;

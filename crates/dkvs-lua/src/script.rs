@@ -1,7 +1,11 @@
 //! A script's source, its SHA-1 and its shebang line.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
+
+use crate::publishing::{ReadsCount, names_publish};
 
 /// Flags that concern memory limits, replicas and Redis Cluster. They change nothing here.
 const IGNORED_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
@@ -12,6 +16,7 @@ pub struct Script {
     source: Bytes,
     sha: String,
     shebang: Result<Shebang, String>,
+    reads_count: OnceLock<ReadsCount>,
 }
 
 /// A first line such as `#!lua flags=no-writes`.
@@ -25,7 +30,12 @@ struct Shebang {
 impl Script {
     /// Hashes the source and parses its shebang, but does not compile it.
     pub fn new(source: Bytes) -> Self {
-        Self { sha: sha1_hex(&source), shebang: Shebang::parse(&source), source }
+        Self {
+            sha: sha1_hex(&source),
+            shebang: Shebang::parse(&source),
+            reads_count: OnceLock::new(),
+            source,
+        }
     }
 
     /// The source's SHA-1, as 40 lower-case hex digits.
@@ -46,6 +56,15 @@ impl Script {
     /// Whether the script has a shebang without `no-writes`, and so declares that it writes.
     pub fn declares_writes(&self) -> bool {
         self.shebang.as_ref().is_ok_and(|shebang| shebang.len > 0 && !shebang.is_read_only)
+    }
+
+    /// Whether the script may look at the reply of a `PUBLISH`, if it runs with these arguments.
+    pub fn may_read_count(&self, arguments: &[Bytes]) -> bool {
+        match self.reads_count.get_or_init(|| ReadsCount::of(&self.source)) {
+            ReadsCount::Never => false,
+            ReadsCount::IfNamed => arguments.iter().any(|argument| names_publish(argument)),
+            ReadsCount::Always => true,
+        }
     }
 
     /// The Lua code, or the error for a bad shebang.

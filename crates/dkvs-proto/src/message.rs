@@ -6,6 +6,7 @@
 pub mod activity;
 pub mod admin;
 pub mod barrier;
+pub mod channels;
 pub mod client;
 pub mod edit;
 mod explain;

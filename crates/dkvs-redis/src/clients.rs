@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_auth::{Credential, Keys};
+use dkvs_auth::{Credential, DatabaseLimit, Keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -247,6 +247,11 @@ impl Open {
 }
 
 impl About {
+    /// The databases of its credential. `None` for all.
+    pub(crate) fn limit(&self) -> Option<DatabaseLimit> {
+        self.credential.as_ref()?.limit()
+    }
+
     pub(crate) fn is_subscriber(&self) -> bool {
         self.subscriptions != [0; 3]
     }

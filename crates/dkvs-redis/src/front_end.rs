@@ -93,7 +93,13 @@ impl FrontEnd {
         let backpressure = Backpressure::new(cluster.timeout(), budget.clone());
         let quorum_client = Arc::new(QuorumClient::new(cluster.clone(), backpressure.clone()));
         let workers = Arc::<Workers>::default();
-        let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
+        let databases = Arc::new(Databases::new(cluster.clone(), &config));
+        let numbering = {
+            let databases = databases.clone();
+            move || databases.numbering()
+        };
+        let subscriptions =
+            Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone(), numbering));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
         let tracking = Tracking::new();
         let audience = Audience {
@@ -118,7 +124,7 @@ impl FrontEnd {
             edits: Edits::new(quorum_client.clone(), cluster.value_len_max()),
             reads,
             quorum_client,
-            databases: Databases::new(cluster.clone(), &config).into(),
+            databases,
             cluster,
             registers,
             blocked: Arc::new(Blocked::new(waiter_bytes.clone())),

@@ -145,6 +145,7 @@ async fn run(
     background.spawn(front_end.registers.clone().follow_for_broadcasts());
     background.spawn(front_end.tracking.clone().run());
     background.spawn(front_end.peers.clone().announce_held_up());
+    background.spawn(front_end.peers.clone().doubt_after_pauses());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);
     probes.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -196,6 +197,7 @@ async fn run(
         // Connections that are left are closed when the set is dropped.
         let _ = timeout(STOP_GRACE / 2, ended).await;
     }
+    front_end.peers.say_farewell().await;
 }
 
 /// Refreshes the membership view of the threads whose view is older than that of the `first` thread. Idle threads need

@@ -18,11 +18,12 @@ use dkvs_redis::{Config, Inbox};
 use futures::{StreamExt, stream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::task::spawn_local;
+use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::helpers::register_stage::wall_ms;
-use crate::helpers::stage::{CALLER, CLIENT, NUMBERING, Stage, address, index, name};
+use crate::helpers::stage::{A_MOMENT, CALLER, CLIENT, NUMBERING, Stage, address, index, name};
 
 const REPLY_LEN_MAX: usize = 1 << 16;
 const PAGE_CACHE_LEN: usize = 1 << 20;
@@ -33,8 +34,15 @@ thread_local! {
 
 pub(crate) struct Redis {
     stream: DuplexStream,
+    front_end: FrontEnd,
+}
+
+#[derive(Clone)]
+struct FrontEnd {
     /// Takes the front end's ends of further connections.
     listener: UnboundedSender<DuplexStream>,
+    stop: CancellationToken,
+    task: AbortHandle,
 }
 
 #[derive(Default)]
@@ -104,6 +112,12 @@ impl Redis {
         Self::in_process(stage, server, machine, Config { inbox, ..Config::default() }).await
     }
 
+    /// Like [`Self::with_inbox`], with these settings.
+    pub(crate) async fn with_inbox_and(stage: &Stage, server: char, config: Config) -> Self {
+        let inbox = INBOXES.with_borrow(|inboxes| inboxes[&name(server)].clone());
+        Self::in_process(stage, server, StoryMachine::default(), Config { inbox, ..config }).await
+    }
+
     /// Like [`Self::at`], for a server with this `servers.txt`. It starts even if no server tells it a view.
     pub(crate) async fn with_list(stage: &Stage, server: char, list: Layout) -> Self {
         let client = stage.client_with_list(server.to_ascii_lowercase(), list, ClientConfig::default());
@@ -134,19 +148,42 @@ impl Redis {
             .boxed();
         config.connections_max = machine.connections_max.unwrap_or(config.connections_max);
         let stop = CancellationToken::new();
-        spawn_local(serve(Arc::new(machine), address(CLIENT), connections, client.clone(), config, stop));
-        Self::connect(listener)
+        let serving =
+            serve(Arc::new(machine), address(CLIENT), connections, client.clone(), config, stop.clone());
+        Self::connect(FrontEnd { listener, stop, task: spawn_local(serving).abort_handle() })
     }
 
-    fn connect(listener: UnboundedSender<DuplexStream>) -> Self {
+    fn connect(front_end: FrontEnd) -> Self {
         let (stream, theirs) = duplex(REPLY_LEN_MAX);
-        listener.send(theirs).unwrap();
-        Self { stream, listener }
+        front_end.listener.send(theirs).unwrap();
+        Self { stream, front_end }
     }
 
     /// Another connection to the same front end.
     pub(crate) fn another(&self) -> Self {
-        Self::connect(self.listener.clone())
+        Self::connect(self.front_end.clone())
+    }
+
+    /// Stops the front end in order.
+    pub(crate) async fn stop(self) {
+        self.front_end.stop.cancel();
+        while !self.front_end.task.is_finished() {
+            sleep(A_MOMENT / 100).await;
+        }
+    }
+
+    /// Ends the front end at once.
+    pub(crate) fn kill(self) {
+        self.front_end.task.abort();
+    }
+
+    /// What has come unasked, as [`Self::ask`] shows it, or `closed`.
+    pub(crate) async fn heard(&mut self) -> String {
+        let mut heard = Vec::new();
+        match timeout(A_MOMENT, self.stream.read_to_end(&mut heard)).await {
+            Ok(_) => "closed".into(),
+            Err(_) => String::from_utf8_lossy(&heard).trim_end().replace("\r\n", " "),
+        }
     }
 
     /// Sends commands, and waits for no reply.

@@ -6,7 +6,7 @@ use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::{Redis, give_inbox};
-use crate::helpers::stage::{A_MOMENT, layout, play_with};
+use crate::helpers::stage::{A_MOMENT, Stage, layout, play_with};
 
 const A_WHILE: Duration = Duration::from_secs(3);
 
@@ -17,9 +17,27 @@ async fn listener(front_end: &Redis, command: &str) -> Redis {
     redis
 }
 
+/// The front ends of A and B, once they know each other.
+async fn publisher_and_far(stage: &Stage) -> (Redis, Redis) {
+    sleep(A_WHILE).await;
+    let publisher = Redis::with_inbox(stage, 'A', Duration::ZERO).await;
+    let far = Redis::with_inbox(stage, 'B', Duration::ZERO).await;
+    sleep(A_WHILE).await;
+    (publisher, far)
+}
+
+fn link_a_and_b(stage: &Stage, link: Link) {
+    stage.link('a', "B", link);
+    stage.link('b', "A", link);
+}
+
+async fn restart_a(stage: &Stage) {
+    stage.start('A', Some(stage.disk('A').copy().await)).await;
+    Redis::with_inbox(stage, 'A', Duration::ZERO).await;
+}
+
 #[test]
 fn messages_that_do_not_reach_a_server_disconnect_their_subscribers_there() {
-    // So many channels are remembered only by the prefixes that they share.
     for channels in [1, 100] {
         play_with(layout(3, "ABC"), give_inbox, async |stage| {
             sleep(A_WHILE).await;
@@ -42,6 +60,105 @@ fn messages_that_do_not_reach_a_server_disconnect_their_subscribers_there() {
             let left = publisher.ask("PUBSUB CHANNELS").await;
             assert_eq!(left, "*2 $11 news:0:late $7 weather", "{channels}");
             assert_eq!(publisher.ask("PUBSUB NUMPAT").await, ":0");
+        });
+    }
+}
+
+#[test]
+fn a_lost_message_disconnects_no_subscriber_of_another_channel() {
+    play_with(layout(3, "ABC"), give_inbox, async |stage| {
+        let (mut publisher, far) = publisher_and_far(stage).await;
+        let mut concerned = listener(&far, "SUBSCRIBE user:1").await;
+        let mut bystanders = Vec::new();
+        for command in ["SUBSCRIBE user:10", "PSUBSCRIBE *:10", "SSUBSCRIBE user:1", "SUBSCRIBE user:2"] {
+            bystanders.push(listener(&far, command).await);
+        }
+
+        stage.link('a', "B", Link::Cut);
+        let channels = [1].into_iter().chain(1_000..1_500);
+        publisher.ask_each(&Vec::from_iter(channels.map(|user| format!("PUBLISH user:{user} lost")))).await;
+        sleep(A_WHILE).await;
+        // This connection is older than the message, but its subscription is not.
+        bystanders[3].ask("SUBSCRIBE user:1").await;
+        publisher.ask("PUBLISH traffic lost").await;
+        stage.link('a', "B", Link::Whole);
+        sleep(A_WHILE).await;
+
+        assert_eq!(concerned.heard().await, "closed");
+        for (index, bystander) in bystanders.iter_mut().enumerate() {
+            assert_eq!(bystander.heard().await, "", "{index}");
+        }
+    });
+}
+
+#[test]
+fn losses_that_end_with_their_server_disconnect_the_subscribers() {
+    for is_killed in [false, true] {
+        play_with(layout(3, "ABC"), give_inbox, async |stage| {
+            let (mut publisher, far) = publisher_and_far(stage).await;
+            let mut subscriber = listener(&far, "SUBSCRIBE prices").await;
+
+            link_a_and_b(stage, Link::Cut);
+            assert_eq!(publisher.ask("PUBLISH prices lost").await, ":0");
+            sleep(A_WHILE).await;
+            if is_killed {
+                publisher.kill()
+            } else {
+                publisher.stop().await
+            }
+            restart_a(stage).await;
+            link_a_and_b(stage, Link::Whole);
+            sleep(A_WHILE).await;
+
+            assert_eq!(subscriber.heard().await, "closed", "killed: {is_killed}");
+        });
+    }
+}
+
+#[test]
+fn a_server_that_stops_in_order_first_tells_of_its_losses() {
+    play_with(layout(3, "ABC"), give_inbox, async |stage| {
+        let (mut publisher, far) = publisher_and_far(stage).await;
+        let mut subscriber = listener(&far, "SUBSCRIBE prices").await;
+        let mut bystander = listener(&far, "SUBSCRIBE weather").await;
+
+        stage.link('a', "B", Link::Cut);
+        assert_eq!(publisher.ask("PUBLISH prices lost").await, ":0");
+        let heal = async {
+            sleep(A_MOMENT).await;
+            stage.link('a', "B", Link::Whole);
+        };
+        tokio::join!(publisher.stop(), heal);
+        stage.kill('A');
+        sleep(A_WHILE).await;
+
+        assert_eq!([subscriber.heard().await, bystander.heard().await], ["closed", ""]);
+    });
+}
+
+#[test]
+fn the_end_of_a_server_that_has_lost_nothing_disconnects_nobody() {
+    for is_killed in [false, true] {
+        play_with(layout(3, "ABC"), give_inbox, async |stage| {
+            let (publisher, far) = publisher_and_far(stage).await;
+            let mut subscriber = listener(&far, "SUBSCRIBE prices").await;
+            link_a_and_b(stage, Link::Cut);
+            sleep(A_WHILE).await;
+            link_a_and_b(stage, Link::Whole);
+            sleep(A_WHILE).await;
+
+            if is_killed {
+                publisher.kill();
+            } else {
+                publisher.stop().await;
+                // Its machine goes away, so nothing shows that its port is closed.
+                stage.kill('A');
+                sleep(2 * A_WHILE).await;
+            }
+            restart_a(stage).await;
+            sleep(A_WHILE).await;
+
+            assert_eq!(subscriber.heard().await, "", "killed: {is_killed}");
         });
     }
 }

@@ -101,7 +101,7 @@ async fn broadcasts_have_only_the_databases_of_the_last_credential() {
 }
 
 #[tokio::test]
-async fn teams_share_channels_but_not_keyspace_events() {
+async fn a_team_hears_the_keyspace_events_of_its_databases_and_forges_none() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::with_credentials(&cluster).await;
     let mut admin = log_in(&front_end, &credential(Role::Admin)).await;
@@ -119,10 +119,10 @@ async fn teams_share_channels_but_not_keyspace_events() {
     assert_eq!(other.reply().await, "[message, __keyevent@3__:set, theirs]");
     assert_eq!(admin.last("SELECT 1; SET ours v").await, "OK");
     assert_eq!(listener.reply().await, "[pmessage, *, __keyevent@1__:set, ours]");
-    admin.ask("PUBLISH news hello").await;
-    assert_eq!(listener.reply().await, "[pmessage, *, news, hello]");
+    assert_eq!(admin.ask("PUBLISH news hello").await, "0");
 
-    assert_eq!(admin.ask("PUBSUB CHANNELS").await, "[__keyevent@3__:set]");
+    let mut watcher = log_in(&front_end, &credential(Role::Read)).await;
+    watcher.ask("SUBSCRIBE __keyevent@2__:set").await;
     let mut team = log_in(&front_end, &limited("1,2")).await;
     team.check(&[
         ("PUBSUB CHANNELS", "[]"),
@@ -130,7 +130,8 @@ async fn teams_share_channels_but_not_keyspace_events() {
         ("PUBLISH __keyevent@3__:set forged", REFUSED),
         ("PUBLISH __keyspace@x__:k forged", REFUSED),
         ("SELECT 1; EVAL \"return redis.pcall('publish', '__keyevent@3__:set', 'forged')\" 0", REFUSED),
-        ("PUBLISH news hello", "1"),
+        // Only the team's own listener gets this one.
+        ("PUBLISH __keyevent@2__:set forged", "1"),
     ])
     .await;
     assert_eq!(admin.last("SELECT 3; SET next v").await, "OK");

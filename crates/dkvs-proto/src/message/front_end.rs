@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::activity::FrontEndActivity;
+use super::channels::{ChannelAsk, Standing};
 use crate::wire;
 
 /// A request to the front end of a server.
@@ -14,19 +15,19 @@ use crate::wire;
 pub enum FrontEndAsk {
     /// Asks for the address at which clients reach the front end.
     Address,
-    /// Delivers messages in this order, and counts the receivers of each. Executed at most once.
+    /// [`ChannelAsk::Deliver`] before protocol 20.
     Publish(#[serde(with = "wire::list")] Vec<Published>),
-    /// Counts the subscribers of each topic.
+    /// [`ChannelAsk::Subscribers`] for the clients without a limit.
     Subscribers(#[serde(with = "wire::list")] Vec<Topic>),
-    /// Lists the topics of one kind that have a subscriber, and whose name matches the given one as a glob pattern.
+    /// [`ChannelAsk::Topics`] for the clients without a limit.
     Topics(Topic),
-    /// Asks for all topics that have a subscriber. If the receiver gains a topic within a minute, it sends
+    /// Asks for the topics of all teams. If the receiver gains a topic within a minute, it sends
     /// [`FrontEndAsk::Subscribed`] to the caller, whose server the field names. The receiver may decline, by answering
     /// with an empty list of counts.
     Interest(#[serde(with = "wire::text")] String),
     /// The front end of the named server has a new topic, so its answer to [`FrontEndAsk::Interest`] no longer holds.
     Subscribed(#[serde(with = "wire::text")] String),
-    /// Like [`FrontEndAsk::Publish`], but for all front ends of the receiver's datacenter.
+    /// [`ChannelAsk::Spread`] before protocol 20.
     Spread(#[serde(with = "wire::list")] Vec<Published>),
     /// Asks for the front end's slowest commands and busiest keys. Only its own server sends this.
     Activity,
@@ -40,13 +41,20 @@ pub enum FrontEndAsk {
     HeldUp(HeldUpNotice),
     /// Runs transactions in a bundle. Executed at most once. Needs protocol 19.
     Forward(Box<ForwardedBatch>),
+    /// A request about pub/sub. Needs protocol 20.
+    Channels(ChannelAsk),
 }
 
 impl FrontEndAsk {
     /// Whether the request publishes messages.
     #[must_use]
     pub fn is_publish(&self) -> bool {
-        matches!(self, Self::Publish(_) | Self::Spread(_))
+        matches!(
+            self,
+            Self::Publish(_)
+                | Self::Spread(_)
+                | Self::Channels(ChannelAsk::Deliver(_) | ChannelAsk::Spread(_))
+        )
     }
 
     /// Whether the request may be executed twice without harm.
@@ -82,6 +90,8 @@ pub enum FrontEndAnswer {
     Killed(bool),
     /// The answer to [`FrontEndAsk::Forward`].
     Forwarded(ForwardOutcome),
+    /// The answer to [`ChannelAsk::Standing`].
+    Standing(Standing),
 }
 
 /// Transactions that one front end asks another to run.
@@ -204,9 +214,11 @@ pub enum AbandonedEvent {
     Failed,
 }
 
-/// A pub/sub message. From protocol 19 on, one whose topic is a pattern is a *gap*: it says that messages are lost on
-/// the channels that begin with its name. Its payload is the age of the last one in milliseconds, as a
-/// big-endian `u64`.
+/// A pub/sub message.
+///
+/// In [`FrontEndAsk::Publish`] and [`FrontEndAsk::Spread`], one whose topic is a pattern is a *gap*: it says that
+/// messages are lost on the channels that begin with its name. Its payload is the age of the last one in milliseconds, as
+/// a big-endian `u64`. With the greatest age it concerns nobody, and its name is an encoded [`ChannelAsk`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     /// The message's channel.

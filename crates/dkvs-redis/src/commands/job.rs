@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
+use dkvs_proto::message::channels::{Post, Team};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Done, Job, Returned};
 
@@ -68,22 +69,23 @@ impl RegisterJob {
         let Self { register, job, finish } = self;
         caller.note_register_change();
         let front_end = caller.front_end.clone();
+        let team = caller.team();
         let tracked = caller.tracked.clone().map(TrackedCommand::boxed);
         let transaction =
             front_end.registers.transactions.run_pipelined(register, job, Some(caller.client_id), tracked);
         Box::pin(async move {
             let (done, _charge) = transaction.await?;
-            reply_of(&front_end, done, finish).await
+            reply_of(&front_end, team, done, finish).await
         })
     }
 }
 
 /// The client's reply for a job that is done.
-pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Finish>) -> Answer {
+pub(crate) async fn reply_of(front_end: &FrontEnd, team: Team, done: Done, finish: Option<Finish>) -> Answer {
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         // Boxed, to keep the future of every plain command small.
-        Done::Procedure(returned) => Box::pin(finish_script(front_end, returned)).await,
+        Done::Procedure(returned) => Box::pin(finish_script(front_end, team, returned)).await,
         Done::Revisions(_)
         | Done::Popped(..)
         | Done::Streams(_)
@@ -96,8 +98,8 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
     }
 }
 
-/// Publishes a script's messages, and returns its reply once they are delivered.
-pub(crate) async fn finish_script(front_end: &FrontEnd, returned: Returned) -> Answer {
+/// Publishes a script's messages to its caller's team, and returns its reply once they are delivered.
+pub(crate) async fn finish_script(front_end: &FrontEnd, team: Team, returned: Returned) -> Answer {
     if let Some(calls) = &returned.calls {
         front_end.command_stats.count_script(calls);
         if let Some(reason) = calls.caught_refusal {
@@ -108,7 +110,7 @@ pub(crate) async fn finish_script(front_end: &FrontEnd, returned: Returned) -> A
     for message in returned.messages {
         // Boxed, to keep the future of every other job small.
         Box::pin(front_end.peers.wait_for_outboxes(&message.topic)).await;
-        sent.push(front_end.peers.publish(message));
+        sent.push(front_end.peers.publish(Post::Message(team, message)));
     }
     futures::future::join_all(sent).await;
     returned.answer

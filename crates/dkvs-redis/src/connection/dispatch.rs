@@ -25,7 +25,7 @@ use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
 use crate::keyspace::databases::keyspace_in;
 use crate::peers::drain::WhileDraining;
-use crate::scripts::eval::{parse_eval, start_keyless};
+use crate::scripts::eval::{parse_eval, start_alone};
 use crate::session::Replies;
 
 impl Connection {
@@ -404,6 +404,7 @@ impl Connection {
             keyspace => keyspace,
         };
         let job = keyspace.as_ref().ok().and_then(|keyspace| RegisterJob::of_script(*keyspace, &invocation));
+        let job = job.filter(|_| invocation.counts.is_none());
         // A register's queue keeps its scripts in order. Any other script waits for the whole pipeline.
         let mut footprint = match &job {
             Some(job) => Footprint::of(Access::Replace, [&job.register.key]),
@@ -412,7 +413,7 @@ impl Connection {
         self.make_way(&mut footprint, false).await?;
         let running = match job {
             Some(job) => Ok(job.enqueue(&self.session.caller)),
-            None => keyspace.and_then(|keyspace| start_keyless(&self.session.caller, keyspace, invocation)),
+            None => keyspace.map(|keyspace| start_alone(&self.session.caller, keyspace, invocation)),
         };
         let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
         self.push(spec, footprint, Stage::Running(running), begun, trace);

@@ -73,8 +73,7 @@ impl Connection {
     /// Appends the messages that are queued now. It ignores later ones, which must not delay the client's requests.
     pub(super) async fn deliver(&mut self) -> std::io::Result<()> {
         for _ in 0..self.session.subscriber.as_deref().map_or(0, Subscriber::waiting) {
-            let allowed = self.session.caller.allowed();
-            if let Some(message) = self.session.subscriber.as_deref().and_then(|it| it.pop(allowed)) {
+            if let Some(message) = self.session.subscriber.as_deref().and_then(Subscriber::pop) {
                 self.output.push(&message, self.session.version);
             }
             if self.output.len() >= WRITE_LEN {

@@ -35,6 +35,8 @@ use crate::commands::job::{RegisterJob, reply_of};
 use crate::commands::plan::{Finish, KeyOperation, Plan};
 use crate::commands::spec::{Execution, Spec};
 use crate::connection::multi::Queued;
+use crate::scripts::Invocation;
+use crate::scripts::counts::learn_missed;
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
 use crate::slow_log::ranking::Blame;
@@ -63,6 +65,7 @@ enum ExecPart {
 }
 
 /// What a step runs on.
+#[derive(Clone)]
 enum Target {
     Register(RegisterName, Option<Watched>),
     QuorumKey(Bytes),
@@ -178,8 +181,9 @@ impl Connection {
         };
         self.flush_pipeline().await?;
         let mut parts = Vec::with_capacity(queue.commands.len());
+        let mut counting = Vec::new();
         for queued in queue.commands {
-            let part = self.part(&queued).await;
+            let part = self.part(&queued, &mut counting).await;
             if let ExecPart::Wrong(failure) = &part
                 && failure.is_limit()
             {
@@ -192,14 +196,14 @@ impl Connection {
         if let Some(name) = only_register(name.as_ref(), &parts)
             && (watched.is_some() || parts.len() > 1 || !name.keyspace().owners_run_commands())
         {
-            return self.transact(Target::Register(name, watched), parts).await;
+            return self.transact(Target::Register(name, watched), parts, &counting).await;
         }
         if watched.is_none() {
             if with_keys(&parts).count() <= 1 {
                 return self.run_in_order(parts).await;
             }
             if let Some(key) = self.only_quorum_key(&parts) {
-                return self.transact(Target::QuorumKey(key), parts).await;
+                return self.transact(Target::QuorumKey(key), parts, &[]).await;
             }
         }
         let commands = with_keys(&parts).map(|(_, queued)| queued).collect();
@@ -207,7 +211,12 @@ impl Connection {
         self.answer_to("exec", Err(refusal.aborting())).await
     }
 
-    async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> ExecPart {
+    /// A script that needs the subscribers of other servers is also added to `counting`.
+    async fn part(
+        &mut self,
+        Queued { spec, db, arguments }: &Queued,
+        counting: &mut Vec<Arc<Invocation>>,
+    ) -> ExecPart {
         let keyless_failure = match spec.name {
             // The script is loaded now, because a later `EVALSHA` in the transaction must find it.
             "script|load" => load_script(&self.session.caller.front_end, &arguments[2]).await.err(),
@@ -222,6 +231,7 @@ impl Connection {
                 Ok(invocation) => invocation,
                 Err(failure) => return ExecPart::Wrong(failure),
             };
+            counting.extend(invocation.counts.is_some().then(|| invocation.clone()));
             let keyspace = self.keyspace(*db).await.ok();
             return match keyspace.and_then(|keyspace| RegisterJob::of_script(keyspace, &invocation)) {
                 Some(job) => ExecPart::Job(job),
@@ -335,13 +345,40 @@ impl Connection {
         }
     }
 
+    /// Like [`Self::run_step`], but repeats the step while its `counting` scripts miss [counts](crate::scripts::counts).
+    async fn run_counting_step(
+        &mut self,
+        target: Target,
+        jobs: Vec<Job>,
+        counting: &[Arc<Invocation>],
+    ) -> Result<Charged<Option<Vec<Done>>>, Failure> {
+        if counting.is_empty() {
+            return self.run_step(target, jobs).await;
+        }
+        let peers = self.session.front_end().peers.clone();
+        loop {
+            let ran = self.run_step(target.clone(), jobs.clone()).await;
+            let Err(failure) = &ran else { return ran };
+            if !learn_missed(&peers, counting, failure).await {
+                return ran;
+            }
+        }
+    }
+
     /// Runs the commands with keys in one step, and then the others.
-    async fn transact(&mut self, target: Target, parts: Vec<(ExecPart, Queued)>) -> Result<(), End> {
+    async fn transact(
+        &mut self,
+        target: Target,
+        parts: Vec<(ExecPart, Queued)>,
+        counting: &[Arc<Invocation>],
+    ) -> Result<(), End> {
         let front_end = self.session.caller.front_end.clone();
+        // An `AUTH` among the commands does not move the messages of its scripts.
+        let team = self.session.caller.team();
         let begun = Instant::now();
         let scripts = scripts_in(&parts);
         let (jobs, parts) = take_jobs(parts).await;
-        let transacted = self.run_step(target, jobs).await;
+        let transacted = self.run_counting_step(target, jobs, counting).await;
         self.track_step(parts.iter().map(|(_, queued)| queued), self.session.caller.tracked.as_ref());
         self.deliver_before_step().await?;
         // The commands run as one step, so each is charged the time of the whole step.
@@ -375,7 +412,7 @@ impl Connection {
                 ReplySource::Job(finish) => {
                     // Earlier commands finish first, so that their messages are published before a script's.
                     self.flush_pipeline().await?;
-                    reply_of(&front_end, results.next().expect("each job has a result"), finish).await
+                    reply_of(&front_end, team, results.next().expect("each job has a result"), finish).await
                 }
                 ReplySource::Wrong(failure) => Err(failure),
                 ReplySource::RunAfterwards => {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_proto::message::front_end::{Published, Topic};
+use dkvs_proto::message::channels::Post;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,8 +18,8 @@ use super::{Peers, count, number};
 const DIRECT_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The outboxes that take a message for one far datacenter.
-pub(super) fn ways<'a>(there: &'a [Arc<Outbox>], topic: &Topic, now: Instant) -> Vec<(&'a Arc<Outbox>, Way)> {
-    let wanting = there.iter().filter(|outbox| outbox.interest().may_want(topic, now));
+pub(super) fn ways(there: &[Arc<Outbox>], may_want: impl Fn(&Outbox) -> bool) -> Vec<(&Arc<Outbox>, Way)> {
+    let wanting = there.iter().filter(|outbox| may_want(outbox));
     let direct: Vec<_> = wanting.map(|outbox| (outbox, Way::Direct)).collect();
     if direct.is_empty() {
         return direct;
@@ -34,14 +34,14 @@ pub(super) fn ways<'a>(there: &'a [Arc<Outbox>], topic: &Topic, now: Instant) ->
 }
 
 /// Delivers messages in this datacenter. The result is the number of receivers of each.
-pub(super) fn spread(peers: &Arc<Peers>, messages: Vec<Published>) -> impl Future<Output = Vec<u32>> + use<> {
+pub(super) fn spread(peers: &Arc<Peers>, posts: Vec<Post>) -> impl Future<Output = Vec<u32>> + use<> {
     let by_distance = peers.by_distance();
     let now = Instant::now();
-    join_all(messages.into_iter().map(|message| {
-        let near = by_distance.near.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now));
+    join_all(posts.into_iter().map(|post| {
+        let near = by_distance.near.iter().filter(|outbox| outbox.interest().may_want_post(&post, now));
         let elsewhere =
-            timeout_at(now + DIRECT_WAIT_MAX, count(&mut near.map(|outbox| (outbox, Way::Direct)), &message));
-        let here = peers.subscriptions.deliver(message);
+            timeout_at(now + DIRECT_WAIT_MAX, count(&mut near.map(|outbox| (outbox, Way::Direct)), &post));
+        let here = peers.subscriptions.deliver(post);
         async move { number(here + elsewhere.await.unwrap_or(0)) }
     }))
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use dkvs::HealthState;
 use dkvs_metrics::{KeyFigures, Requests, Source};
+use dkvs_proto::message::channels::{ChannelAsk, Team};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
@@ -12,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::address::Address;
 use crate::commands::forwarding::run_forwarded;
 use crate::front_end::FrontEnd;
-use crate::peers::{carrier, number};
+use crate::peers::{Peers, carrier, number, older};
 use crate::pubsub;
 
 /// Limit on queued requests. Each other front end has at most one request with messages in flight.
@@ -102,11 +103,18 @@ impl Inbox {
         ask: FrontEndAsk,
     ) -> Either<FrontEndAnswer, BoxFuture<'static, FrontEndAnswer>> {
         let peers = &front_end.peers;
-        let subscriptions = &peers.subscriptions;
         let long_steps = &front_end.registers.transactions.long_steps;
         Either::Left(match ask {
+            FrontEndAsk::Channels(ask) => return answer_channels(peers, ask),
+            FrontEndAsk::Publish(messages) => return answer_channels(peers, older::published(messages)),
             FrontEndAsk::Spread(messages) => {
-                return Either::Right(carrier::spread(peers, messages).map(FrontEndAnswer::Counts).boxed());
+                return answer_channels(peers, ChannelAsk::Spread(older::posts(messages)));
+            }
+            FrontEndAsk::Subscribers(topics) => {
+                return answer_channels(peers, ChannelAsk::Subscribers(Team::UNLIMITED, topics));
+            }
+            FrontEndAsk::Topics(pattern) => {
+                return answer_channels(peers, ChannelAsk::Topics(Team::UNLIMITED, pattern));
             }
             FrontEndAsk::Forward(batch) => {
                 return Either::Right(
@@ -126,15 +134,6 @@ impl Inbox {
             FrontEndAsk::Address => {
                 FrontEndAnswer::Address { host: address.host.clone(), port: address.port }
             }
-            FrontEndAsk::Publish(messages) => FrontEndAnswer::Counts(
-                messages.into_iter().map(|message| number(subscriptions.deliver(message))).collect(),
-            ),
-            FrontEndAsk::Subscribers(topics) => FrontEndAnswer::Counts(
-                topics.iter().map(|topic| number(subscriptions.subscribers(topic))).collect(),
-            ),
-            FrontEndAsk::Topics(pattern) => {
-                FrontEndAnswer::Topics(pubsub::truncate_topics(subscriptions.topics(&pattern)))
-            }
             FrontEndAsk::Interest(server) => peers
                 .tell_interest(&server)
                 .map_or(FrontEndAnswer::Counts(Vec::new()), FrontEndAnswer::Topics),
@@ -144,4 +143,37 @@ impl Inbox {
             }
         })
     }
+}
+
+fn answer_channels(
+    peers: &Arc<Peers>,
+    ask: ChannelAsk,
+) -> Either<FrontEndAnswer, BoxFuture<'static, FrontEndAnswer>> {
+    let subscriptions = &peers.subscriptions;
+    Either::Left(match ask {
+        ChannelAsk::Deliver(posts) => counts(posts.into_iter().map(|post| subscriptions.deliver(post))),
+        ChannelAsk::Spread(posts) => {
+            return Either::Right(carrier::spread(peers, posts).map(FrontEndAnswer::Counts).boxed());
+        }
+        ChannelAsk::Subscribers(team, topics) => {
+            counts(topics.iter().map(|topic| subscriptions.subscribers(team, topic)))
+        }
+        ChannelAsk::Receivers(team, channels) => {
+            counts(channels.iter().map(|channel| subscriptions.deliveries(team, channel)))
+        }
+        ChannelAsk::Topics(team, pattern) => {
+            FrontEndAnswer::Topics(pubsub::truncate_topics(subscriptions.topics(team, &pattern)))
+        }
+        ChannelAsk::Standing(server) => FrontEndAnswer::Standing(peers.standing(&server)),
+        ChannelAsk::Farewell(server) => {
+            if let Some(outbox) = peers.outbox(&server) {
+                outbox.note_farewell();
+            }
+            FrontEndAnswer::Counts(Vec::new())
+        }
+    })
+}
+
+fn counts(counts: impl Iterator<Item = usize>) -> FrontEndAnswer {
+    FrontEndAnswer::Counts(counts.map(number).collect())
 }

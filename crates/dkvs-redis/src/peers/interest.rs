@@ -1,5 +1,5 @@
 //! Lets a publisher send a pub/sub message only to the front ends that may have a subscriber. A *topic* is a channel or
-//! a pattern, and to *filter* is to skip a front end that lacks a message's topic.
+//! a pattern, and to *filter* is to skip a front end that lacks a message's topic in all teams.
 //!
 //! ```text
 //!   publisher                                subscriber's front end
@@ -18,10 +18,11 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_proto::message::channels::Post;
 use dkvs_proto::message::front_end::{Topic, TopicKind};
 use tokio::time::Instant;
 
-use crate::pubsub::{Gap, try_match};
+use crate::pubsub::try_match;
 
 const LEASE: Duration = Duration::from_secs(60);
 
@@ -55,12 +56,18 @@ pub(super) struct Told {
 }
 
 impl Interest {
+    pub(super) fn may_want_post(&mut self, post: &Post, now: Instant) -> bool {
+        match post {
+            Post::Message(_, message) => self.may_want(&message.topic, now),
+            Post::Gap(_) => true,
+        }
+    }
+
     pub(super) fn may_want(&mut self, channel: &Topic, now: Instant) -> bool {
         let matches = |pattern: &Bytes| {
             channel.kind == TopicKind::Channel && try_match(pattern, &channel.name) != Some(false)
         };
         let is_wanted = self.until.is_none_or(|until| now >= until)
-            || Gap::is_topic(channel)
             || self.topics.contains(channel)
             || self.patterns.iter().any(matches);
         if !is_wanted {

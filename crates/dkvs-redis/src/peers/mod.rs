@@ -11,6 +11,8 @@ mod interest;
 
 mod carrier;
 
+mod older;
+
 pub(crate) mod inbox;
 
 pub(crate) mod drain;
@@ -26,7 +28,8 @@ use dkvs::{Client, Ring, ServerName};
 use dkvs_core::membership::features::HELD_UP_PROTOCOL;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
+use dkvs_proto::message::channels::{ChannelAsk, Post, Standing, Team};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Topic};
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::machine;
 use futures::future::join_all;
@@ -37,17 +40,20 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::held_up::HeldUp;
 use self::inbox::Inbox;
 pub(crate) use self::outbox::Peer;
-use self::outbox::{Outbox, Way};
+use self::outbox::{Outbox, Reach, Way};
 use crate::address::Address;
 use crate::lock;
 use crate::peers::drain::Reason;
-use crate::pubsub::Subscriptions;
+use crate::pubsub::{Subscriptions, millis};
 
 /// A subscription is confirmed after this time, even if a server that seems up has not acknowledged it.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
 
 /// How often a waiting publisher checks the outboxes.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a front end that stops tries to deliver what waits in its outboxes.
+const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 /// The changes of [held-up](held_up) databases within this time share one notice.
 const NOTICE_PAUSE: Duration = Duration::from_millis(20);
@@ -65,6 +71,7 @@ pub(crate) struct Peers {
     /// Runs the outboxes.
     runtime: Handle,
     pacer: Arc<Pacer>,
+    started: Instant,
 }
 
 #[derive(Default)]
@@ -89,8 +96,12 @@ impl ByDistance {
     /// The outboxes that a message on this channel needs.
     fn ways(&self, topic: &Topic) -> Vec<(&Arc<Outbox>, Way)> {
         let now = Instant::now();
-        let near = self.near.iter().filter(|outbox| outbox.interest().may_want(topic, now));
-        let far = self.far.values().flat_map(|there| carrier::ways(there, topic, now));
+        self.ways_to(|outbox| outbox.interest().may_want(topic, now))
+    }
+
+    fn ways_to(&self, may_want: impl Fn(&Outbox) -> bool) -> Vec<(&Arc<Outbox>, Way)> {
+        let near = self.near.iter().filter(|outbox| may_want(outbox));
+        let far = self.far.values().flat_map(|there| carrier::ways(there, &may_want));
         near.map(|outbox| (outbox, Way::Direct)).chain(far).collect()
     }
 }
@@ -116,6 +127,7 @@ impl Peers {
             own_name: OnceLock::new(),
             runtime: Handle::current(),
             pacer: Arc::default(),
+            started: Instant::now(),
         })
     }
 
@@ -171,6 +183,7 @@ impl Peers {
         for (outbox, _) in left.into_values() {
             let peer = outbox.peer();
             outbox.close();
+            outbox.note_end(self, Duration::ZERO);
             if let Some(address) = &peer.address
                 && peer.takes_clients()
             {
@@ -292,12 +305,77 @@ impl Peers {
         Ok(())
     }
 
-    /// Sends a message to the subscribers of all servers at once. The future only counts its receivers on those that
-    /// are up.
-    pub(crate) fn publish(self: &Arc<Self>, message: Published) -> impl Future<Output = usize> + use<> {
-        let elsewhere = count(&mut self.by_distance().ways(&message.topic).into_iter(), &message);
-        let here = self.subscriptions.deliver(message);
+    /// Sends a post to the subscribers of all servers at once. The future only counts its receivers on those that are up.
+    pub(crate) fn publish(self: &Arc<Self>, post: Post) -> impl Future<Output = usize> + use<> {
+        let now = Instant::now();
+        let may_want = |outbox: &Outbox| outbox.interest().may_want_post(&post, now);
+        let elsewhere = count(&mut self.by_distance().ways_to(may_want).into_iter(), &post);
+        let here = self.subscriptions.deliver(post);
         async move { here + elsewhere.await }
+    }
+
+    /// The receivers that a team's message on each channel would have at the other servers that are up.
+    pub(crate) async fn count_receivers(self: &Arc<Self>, team: Team, channels: &[Topic]) -> Vec<usize> {
+        let now = Instant::now();
+        let outboxes = self.follow_ring();
+        let asked = outboxes.iter().filter(|outbox| {
+            outbox.peer().is_up() && channels.iter().any(|channel| outbox.interest().may_want(channel, now))
+        });
+        let ask = self.in_protocol(ChannelAsk::Receivers(team, channels.to_vec()));
+        let answers =
+            join_all(asked.map(|outbox| self.cluster.driver().ask_front_end(&outbox.server, ask.clone())));
+        let mut sums = vec![0; channels.len()];
+        for answer in answers.await {
+            if let Some(FrontEndAnswer::Counts(counts)) = answer {
+                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as usize);
+            }
+        }
+        sums
+    }
+
+    /// The request in a form that all servers of the cluster know.
+    pub(crate) fn in_protocol(&self, ask: ChannelAsk) -> FrontEndAsk {
+        older::in_protocol(self.cluster.ring().features(), ask)
+    }
+
+    /// Answers the front end of `server`, which doubts this one.
+    fn standing(self: &Arc<Self>, server: &str) -> Standing {
+        let has_gaps = self.outbox(server).is_some_and(|outbox| outbox.has_gaps());
+        Standing { age_ms: millis(self.started.elapsed()), has_gaps }
+    }
+
+    /// Doubts all other front ends after each pause of this one in which their requests may have timed out. Never returns.
+    pub(crate) async fn doubt_after_pauses(self: Arc<Self>) {
+        let period = self.cluster.timeout() / 2;
+        loop {
+            let began = Instant::now();
+            sleep(period).await;
+            if began.elapsed() >= period + period / 2 {
+                self.follow_ring().iter().for_each(|outbox| outbox.doubt(began));
+            }
+        }
+    }
+
+    /// Delivers what waits in the outboxes before this front end stops, and tells each other one that nothing is lost.
+    pub(crate) async fn say_farewell(self: &Arc<Self>) {
+        let outboxes = self.follow_ring();
+        let _ =
+            timeout(FAREWELL_MAX, join_all(outboxes.iter().map(|outbox| self.say_farewell_to(outbox)))).await;
+    }
+
+    async fn say_farewell_to(&self, outbox: &Outbox) {
+        while !outbox.is_settled() && outbox.peer().reach != Reach::Stopped {
+            if !outbox.peer().is_up() {
+                outbox.request_probe();
+            }
+            sleep(BACKLOG_PAUSE).await;
+        }
+        if outbox.peer().is_up()
+            && let Ok(own) = self.own_name().await
+        {
+            let farewell = self.in_protocol(ChannelAsk::Farewell(own));
+            self.cluster.driver().ask_front_end(&outbox.server, farewell).await;
+        }
     }
 
     /// Waits while the outbox of a server that may want this topic is backed up, so that a burst slows its publishers
@@ -392,11 +470,11 @@ fn number(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// Queues a message in these outboxes. The result is the number of its receivers.
+/// Queues a post in these outboxes. The result is the number of its receivers.
 fn count(
     ways: &mut dyn Iterator<Item = (&Arc<Outbox>, Way)>,
-    message: &Published,
+    post: &Post,
 ) -> impl Future<Output = usize> + use<> {
-    let counts = join_all(ways.filter_map(|(outbox, way)| outbox.push(message.clone(), way)));
+    let counts = join_all(ways.filter_map(|(outbox, way)| outbox.push(post.clone(), way)));
     async { counts.await.into_iter().map(|count| count.unwrap_or(0) as usize).sum() }
 }

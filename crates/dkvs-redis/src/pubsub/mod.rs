@@ -6,27 +6,36 @@
 //! ```
 //! A subscription is kept only at the front end where it was made, and a message is sent to each server that may have a
 //! subscriber for it. Delivery is at most once, and in each publisher's order. Nothing is stored, and a subscriber
-//! that misses a message is disconnected: see [`gap`].
+//! that misses a message is disconnected: see [`gap`]. A message reaches only its publisher's [team](teams).
 
 mod subscriber;
+
+mod teams;
 
 mod gap;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::glob;
+use dkvs_core::numbering::Numbering;
 use dkvs_metrics::Budget;
 use dkvs_proto::limits::LIST_LEN_MAX;
+use dkvs_proto::message::channels::{Gap, Post, Team};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
+use tokio::time::Instant;
 
-pub(crate) use self::gap::{Gap, Losses};
+pub(crate) use self::gap::{Losses, gap_of};
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
+use self::teams::limit_of;
+pub(crate) use self::teams::{event_database, team_of};
 use crate::address::Address;
+use crate::keyspace::old_use::EVENT_PREFIXES;
 use crate::lock;
 
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
@@ -49,7 +58,10 @@ const MATCH_WORK_MAX: usize = 100_000;
 const TOPICS_LEN_MAX: usize = 256 << 10;
 const PATTERN_LEN: usize = TOPICS_LEN_MAX / 64;
 
-/// The channels of Sentinel clients.
+const MESSAGES_LOST: &str = "messages for it may be lost, because one step had more keyspace events than a server has \
+                             memory for, or another server could not reach this one";
+
+/// The channels of Sentinel clients, on which all teams hear of failovers.
 const DOWN: &str = "+sdown";
 const SWITCH: &str = "+switch-master";
 
@@ -63,10 +75,17 @@ pub(crate) struct Subscriptions {
     undelivered: Budget,
     master_name: String,
     version: AtomicU64,
+    /// Tells the cluster's numbering, in which a limit covers the databases of keyspace events.
+    numbering: Box<dyn Fn() -> Numbering + Send + Sync>,
 }
 
-/// The subscribers of each name, by the id of their client.
-type Table = HashMap<Bytes, BTreeMap<u64, Arc<Mailbox>>>;
+/// The subscriptions of all teams to each name, by the id of their client.
+type Table = HashMap<Bytes, BTreeMap<u64, Subscription>>;
+
+pub(crate) struct Subscription {
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) since: Instant,
+}
 
 /// A subscriber, and the pattern by which it gets a message.
 type Receiver = (Arc<Mailbox>, Option<Bytes>);
@@ -74,6 +93,18 @@ type Receiver = (Arc<Mailbox>, Option<Bytes>);
 /// The memory that a message takes in a queue.
 pub(crate) fn message_len(message: &Published) -> usize {
     ENTRY_LEN + message.topic.name.len() + message.payload.len()
+}
+
+/// Like [`message_len`], for a post.
+pub(crate) fn post_len(post: &Post) -> usize {
+    match post {
+        Post::Message(_, message) => message_len(message),
+        Post::Gap(gap) => ENTRY_LEN + gap.channel.name.len(),
+    }
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Matches a name against a pattern. `None` if that takes too long, because all connections wait meanwhile.
@@ -101,9 +132,20 @@ pub(crate) fn may_be_truncated(topics: &[Topic]) -> bool {
 }
 
 impl Subscriptions {
-    pub(crate) fn new(budget: Budget, master_name: String) -> Self {
+    pub(crate) fn new(
+        budget: Budget,
+        master_name: String,
+        numbering: impl Fn() -> Numbering + Send + Sync + 'static,
+    ) -> Self {
         let undelivered = Budget::new(budget.limit().max(WAITING_LEN_MAX));
-        Self { tables: Mutex::default(), budget, undelivered, master_name, version: AtomicU64::new(0) }
+        Self {
+            tables: Mutex::default(),
+            budget,
+            undelivered,
+            master_name,
+            version: AtomicU64::new(0),
+            numbering: Box::new(numbering),
+        }
     }
 
     /// Rises whenever a topic gets its first subscriber.
@@ -111,7 +153,7 @@ impl Subscriptions {
         self.version.load(Ordering::SeqCst)
     }
 
-    /// All topics, unless they are too many to send to other front ends.
+    /// The topics of all teams, unless they are too many to send to other front ends.
     pub(crate) fn all_topics(&self) -> Option<Vec<Topic>> {
         let tables = lock(&self.tables);
         let mut len = 0;
@@ -129,21 +171,25 @@ impl Subscriptions {
         topics.map(fitting).collect()
     }
 
-    pub(crate) fn has_failover_listeners(&self) -> bool {
-        [DOWN, SWITCH]
-            .into_iter()
-            .any(|name| self.deliveries(&Topic { kind: TopicKind::Channel, name: name.into() }) > 0)
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.tables).iter().all(Table::is_empty)
     }
 
-    /// Queues a message for its subscribers here, and counts them. A [`Gap`] disconnects its subscribers instead.
-    pub(crate) fn deliver(&self, message: Published) -> usize {
-        if let Some(gap) = Gap::of(&message) {
-            self.disconnect(|kind, name, mailbox| {
-                gap.concerns(kind, name) && mailbox.since.elapsed() >= gap.age
-            });
-            return 0;
-        }
-        let receivers = self.receivers(&message.topic);
+    pub(crate) fn has_failover_listeners(&self) -> bool {
+        let channels = [DOWN, SWITCH].map(|name| Topic { kind: TopicKind::Channel, name: name.into() });
+        channels.iter().any(|channel| !self.receivers(channel, |_| true).is_empty())
+    }
+
+    /// Queues a message for its subscribers here, and counts them. A gap disconnects its subscribers instead.
+    pub(crate) fn deliver(&self, post: Post) -> usize {
+        let (team, message) = match post {
+            Post::Message(team, message) => (team, message),
+            Post::Gap(gap) => {
+                self.disconnect_concerned(&gap);
+                return 0;
+            }
+        };
+        let receivers = self.receivers_of(team, &message.topic);
         let count = receivers.len();
         if count > 0 {
             let len = message_len(&message) + count * ENTRY_LEN;
@@ -158,16 +204,35 @@ impl Subscriptions {
     }
 
     /// Disconnects the subscribers that may have missed a message on one of their topics.
-    pub(crate) fn disconnect(&self, has_missed: impl Fn(TopicKind, &[u8], &Mailbox) -> bool) {
+    pub(crate) fn disconnect(&self, has_missed: impl Fn(TopicKind, &[u8], &Subscription) -> bool) {
         let tables = lock(&self.tables);
         for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
-            for (name, mailboxes) in &tables[kind as usize] {
-                for mailbox in mailboxes.values().filter(|mailbox| has_missed(kind, name, mailbox)) {
-                    mailbox.close(
-                        "messages for it may be lost, because one step had more keyspace events than a server has \
-                         memory for, or another server could not reach this one",
-                    );
+            for (name, subscriptions) in &tables[kind as usize] {
+                for subscription in subscriptions.values().filter(|it| has_missed(kind, name, it)) {
+                    subscription.mailbox.close(MESSAGES_LOST);
                 }
+            }
+        }
+    }
+
+    fn disconnect_concerned(&self, gap: &Gap) {
+        let has_missed = |kind, name: &[u8], subscription: &Subscription| {
+            let listener = subscription.mailbox.team();
+            subscription.since.elapsed() >= Duration::from_millis(gap.age_ms)
+                && (self.hears(listener, gap.team, &gap.channel) || may_share_events(gap, kind, name))
+                && gap::concerns(gap, kind, name)
+        };
+        if gap.is_prefix {
+            return self.disconnect(has_missed);
+        }
+        // Thousands of such gaps may come at once, so they are looked up like messages.
+        let tables = lock(&self.tables);
+        let direct = tables[gap.channel.kind as usize].get_key_value(&gap.channel.name);
+        let direct = direct.map(|entry| (gap.channel.kind, entry));
+        let patterns = tables[TopicKind::Pattern as usize].iter().map(|entry| (TopicKind::Pattern, entry));
+        for (kind, (name, subscriptions)) in direct.into_iter().chain(patterns) {
+            for subscription in subscriptions.values().filter(|it| has_missed(kind, name, it)) {
+                subscription.mailbox.close(MESSAGES_LOST);
             }
         }
     }
@@ -182,79 +247,105 @@ impl Subscriptions {
 
     fn tell(&self, channel: &'static str, payload: impl Fn(&Address) -> String) {
         let topic = Topic { kind: TopicKind::Channel, name: channel.into() };
-        for (mailbox, pattern) in self.receivers(&topic) {
+        for (mailbox, pattern) in self.receivers(&topic, |_| true) {
             let message =
                 Published { topic: topic.clone(), payload: payload(&mailbox.client.announced).into() };
             mailbox.push(Arc::new(Delivery { message, _charges: None }), pattern, WAITING_LEN_MAX);
         }
     }
 
-    /// How often a message on this channel would be delivered here.
-    pub(crate) fn deliveries(&self, channel: &Topic) -> usize {
-        self.receivers(channel).len()
+    /// How often a team's message on this channel would be delivered here.
+    pub(crate) fn deliveries(&self, team: Team, channel: &Topic) -> usize {
+        self.receivers_of(team, channel).len()
     }
 
-    /// The number of clients here that have subscribed to exactly this topic.
-    pub(crate) fn subscribers(&self, topic: &Topic) -> usize {
-        lock(&self.tables)[topic.kind as usize].get(&topic.name).map_or(0, BTreeMap::len)
+    /// The number of a team's clients here that have subscribed to exactly this topic.
+    pub(crate) fn subscribers(&self, team: Team, topic: &Topic) -> usize {
+        let tables = lock(&self.tables);
+        let subscriptions =
+            tables[topic.kind as usize].get(&topic.name).into_iter().flat_map(BTreeMap::values);
+        subscriptions.filter(|it| it.mailbox.team() == team).count()
     }
 
-    /// The number of topics of a kind that have a subscriber here.
+    /// The number of topics of a kind that have a subscriber here, in any team.
     pub(crate) fn count(&self, kind: TopicKind) -> usize {
         lock(&self.tables)[kind as usize].len()
     }
 
-    /// The topics of the pattern's kind that match it.
-    pub(crate) fn topics(&self, pattern: &Topic) -> Vec<Topic> {
+    /// A team's topics of the pattern's kind that match it.
+    pub(crate) fn topics(&self, team: Team, pattern: &Topic) -> Vec<Topic> {
         let tables = lock(&self.tables);
-        let names =
-            tables[pattern.kind as usize].keys().filter(|name| try_match(&pattern.name, name) == Some(true));
-        let topic = |name: &Bytes| Topic { kind: pattern.kind, name: name.clone() };
-        names.map(topic).collect()
+        let matching = tables[pattern.kind as usize].iter().filter(|(name, subscriptions)| {
+            subscriptions.values().any(|it| it.mailbox.team() == team)
+                && try_match(&pattern.name, name) == Some(true)
+        });
+        matching.map(|(name, _)| Topic { kind: pattern.kind, name: name.clone() }).collect()
     }
 
-    /// It disconnects the subscribers of a pattern that takes too long to match, since they may miss a message.
-    fn receivers(&self, channel: &Topic) -> Vec<Receiver> {
+    /// Whether the team `listener` hears what the team `publisher` publishes on this channel.
+    fn hears(&self, listener: Team, publisher: Team, channel: &Topic) -> bool {
+        let covers = |db| limit_of(listener).is_some_and(|limit| limit.allows_number(db, (self.numbering)()));
+        listener == publisher
+            || publisher == Team::UNLIMITED && event_database(&channel.name).is_some_and(covers)
+    }
+
+    fn receivers_of(&self, team: Team, channel: &Topic) -> Vec<Receiver> {
+        self.receivers(channel, |listener| self.hears(listener, team, channel))
+    }
+
+    /// The receivers among the teams for which `hears` holds. It disconnects those whose pattern takes too long to match,
+    /// since they may miss a message.
+    fn receivers(&self, channel: &Topic, hears: impl Fn(Team) -> bool) -> Vec<Receiver> {
         let tables = lock(&self.tables);
-        let direct = tables[channel.kind as usize].get(&channel.name).map(|mailboxes| (None, mailboxes));
-        let patterns = tables[TopicKind::Pattern as usize].iter().filter(|(pattern, mailboxes)| {
-            let is_match = if channel.kind == TopicKind::Channel {
-                try_match(pattern, &channel.name)
-            } else {
-                Some(false)
-            };
-            if is_match.is_none() {
-                for mailbox in mailboxes.values() {
+        let is_hearing = |subscription: &&Subscription| hears(subscription.mailbox.team());
+        let direct = tables[channel.kind as usize].get(&channel.name).into_iter().flat_map(BTreeMap::values);
+        let mut receivers = Vec::from_iter(direct.filter(is_hearing).map(|it| (it.mailbox.clone(), None)));
+        if channel.kind != TopicKind::Channel {
+            return receivers;
+        }
+        for (pattern, subscriptions) in &tables[TopicKind::Pattern as usize] {
+            let mailboxes = subscriptions.values().filter(is_hearing).map(|it| &it.mailbox);
+            match try_match(pattern, &channel.name) {
+                Some(true) => {
+                    receivers.extend(mailboxes.map(|mailbox| (mailbox.clone(), Some(pattern.clone()))))
+                }
+                Some(false) => {}
+                None => mailboxes.for_each(|mailbox| {
                     mailbox.close(
                         "its pattern takes too long to match: use a simpler one, or shorter channel names",
                     );
-                }
+                }),
             }
-            is_match == Some(true)
-        });
-        direct
-            .into_iter()
-            .chain(patterns.map(|(pattern, mailboxes)| (Some(pattern), mailboxes)))
-            .flat_map(|(pattern, mailboxes)| {
-                mailboxes.values().map(move |mailbox| (mailbox.clone(), pattern.cloned()))
-            })
-            .collect()
+        }
+        receivers
     }
 
     fn add(&self, topic: Topic, mailbox: &Arc<Mailbox>) {
         let mut tables = lock(&self.tables);
-        let mailboxes = tables[topic.kind as usize].entry(topic.name).or_default();
-        self.version.fetch_add(mailboxes.is_empty().into(), Ordering::SeqCst);
-        mailboxes.insert(mailbox.client.id, mailbox.clone());
+        let subscriptions = tables[topic.kind as usize].entry(topic.name).or_default();
+        self.version.fetch_add(subscriptions.is_empty().into(), Ordering::SeqCst);
+        subscriptions
+            .insert(mailbox.client.id, Subscription { mailbox: mailbox.clone(), since: Instant::now() });
     }
 
     fn remove(&self, kind: TopicKind, name: &Bytes, client: u64) {
         let table = &mut lock(&self.tables)[kind as usize];
-        if let Some(mailboxes) = table.get_mut(name) {
-            mailboxes.remove(&client);
-            if mailboxes.is_empty() {
+        if let Some(subscriptions) = table.get_mut(name) {
+            subscriptions.remove(&client);
+            if subscriptions.is_empty() {
                 table.remove(name);
             }
         }
     }
+}
+
+/// Whether a gap's prefix is too short to name a database, and both it and a subscription may have keyspace events.
+fn may_share_events(gap: &Gap, kind: TopicKind, name: &[u8]) -> bool {
+    let is_vague =
+        gap.is_prefix && gap.team == Team::UNLIMITED && event_database(&gap.channel.name).is_none();
+    is_vague
+        && EVENT_PREFIXES.into_iter().any(|prefix| {
+            prefix.iter().zip(&gap.channel.name).all(|(one, other)| one == other)
+                && gap::may_begin_with(kind, name, prefix)
+        })
 }

@@ -1,22 +1,22 @@
 //! One connection's subscriptions, and the messages that wait for it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_metrics::{Budget, Permit};
+use dkvs_proto::message::channels::Team;
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
 use crate::keyspace::old_use::names_low_number;
 use crate::lock;
 use crate::metrics::Metrics;
-use crate::session::Allowed;
 
 /// One connection's subscriptions, which end when this is dropped.
 pub(crate) struct Subscriber {
@@ -37,8 +37,8 @@ struct Claims {
 
 pub(crate) struct Mailbox {
     pub(crate) client: Arc<Client>,
-    /// The time of its first subscription.
-    pub(super) since: Instant,
+    /// The [`Team`] of the client's last credential.
+    team: AtomicU64,
     metrics: Arc<Metrics>,
     waiting: Mutex<Undelivered>,
     has_messages: Notify,
@@ -60,18 +60,26 @@ pub(super) struct Delivery {
 impl Subscriber {
     pub(crate) fn new(
         client: Arc<Client>,
+        team: Team,
         subscriptions: Arc<Subscriptions>,
         waiter_bytes: Budget,
         metrics: Arc<Metrics>,
     ) -> Self {
         let mailbox = Mailbox {
             client,
-            since: Instant::now(),
+            team: AtomicU64::new(team.0),
             metrics,
             waiting: Mutex::default(),
             has_messages: Notify::new(),
         };
         Self { subscriptions, waiter_bytes, mailbox: Arc::new(mailbox), names: Default::default() }
+    }
+
+    /// Moves the subscriptions to the channels of this team. The messages that wait from another one are dropped.
+    pub(crate) fn join(&self, team: Team) {
+        if self.mailbox.team.swap(team.0, Ordering::SeqCst) != team.0 {
+            *lock(&self.mailbox.waiting) = Undelivered::default();
+        }
     }
 
     pub(crate) fn subscribe(&mut self, kind: TopicKind, name: &Bytes) -> Result<(), Failure> {
@@ -123,17 +131,14 @@ impl Subscriber {
         }
     }
 
-    /// Takes the oldest message. It is dropped if it is an event of a database that the client may not see.
-    pub(crate) fn pop(&self, allowed: Option<Allowed>) -> Option<Reply> {
+    /// Takes the oldest message.
+    pub(crate) fn pop(&self) -> Option<Reply> {
         let mut waiting = lock(&self.mailbox.waiting);
         let (delivery, pattern) = waiting.messages.pop_front()?;
         let message @ Published { topic, payload } = &delivery.message;
         waiting.len -= message_len(message);
         if waiting.len == 0 {
             waiting.messages.shrink_to(4);
-        }
-        if allowed.is_some_and(|allowed| !allowed.has_channel(&topic.name)) {
-            return None;
         }
         let word = match pattern {
             Some(_) => "pmessage",
@@ -156,6 +161,10 @@ impl Drop for Subscriber {
 }
 
 impl Mailbox {
+    pub(super) fn team(&self) -> Team {
+        Team(self.team.load(Ordering::SeqCst))
+    }
+
     /// Queues a message, or disconnects the subscriber if it is `len_max` bytes behind.
     pub(super) fn push(&self, delivery: Arc<Delivery>, pattern: Option<Bytes>, len_max: usize) {
         let mut waiting = lock(&self.waiting);

@@ -9,11 +9,11 @@ use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Job;
 use dkvs_transaction::machine;
 
+use super::counts::{Counts, learn_missed};
 use super::{Invocation, Keyless, ScriptCall};
 use crate::commands::handlers::scripting::{load_script, split_eval};
 use crate::commands::job::{RegisterJob, finish_script};
-use crate::commands::spec::{Running, Spec};
-use crate::commands::tasks::start;
+use crate::commands::spec::{Answer, Running, Spec};
 use crate::session::{Caller, Session};
 
 /// Reads `EVAL`, `EVALSHA` or one of their `_RO` forms, for database `db`.
@@ -49,7 +49,9 @@ pub(crate) async fn parse_eval(
         flush_right: session.caller.flush_right(true),
         seed: machine::random(),
     };
-    Ok(Arc::new(Invocation::new(front_end, script, call)))
+    let needs_counts = script.may_read_count(&call.arguments) && !front_end.peers.follow_ring().is_empty();
+    let counts = needs_counts.then(Counts::default);
+    Ok(Arc::new(Invocation { counts, ..Invocation::new(front_end, script, call) }))
 }
 
 impl RegisterJob {
@@ -61,24 +63,34 @@ impl RegisterJob {
     }
 }
 
-/// Starts a script whose register is not known. Its first attempt has no key, and ends at the first one that it
-/// touches.
-pub(crate) fn start_keyless(
-    caller: &Caller,
-    keyspace: Keyspace,
-    invocation: Arc<Invocation>,
-) -> Result<Running, Failure> {
+/// Starts a script that may have to be queued more than once, so that no other command of its connection may be under
+/// way. Either its register is not known, or it needs [counts](super::counts).
+pub(crate) fn start_alone(caller: &Caller, keyspace: Keyspace, invocation: Arc<Invocation>) -> Running {
     let caller = caller.clone();
-    start(async move {
-        let front_end = &caller.front_end;
-        let first = invocation.clone();
-        match (front_end.workers.run(move || first.run_keyless()).await??, keyspace) {
-            (Keyless::Returned(returned), _) => finish_script(front_end, returned).await,
-            (Keyless::Touched(_), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),
-            (Keyless::Touched(key), Keyspace::Registers(db) | Keyspace::Bundle(db)) => {
-                let register = RegisterName { db, key };
-                RegisterJob { register, job: Job::Procedure(invocation), finish: None }.enqueue(&caller).await
+    Box::pin(async move {
+        loop {
+            let answer = match RegisterJob::of_script(keyspace, &invocation) {
+                Some(job) => job.enqueue(&caller).await,
+                None => run_keyless(&caller, keyspace, invocation.clone()).await,
+            };
+            let Err(failure) = &answer else { return answer };
+            if !learn_missed(&caller.front_end.peers, std::slice::from_ref(&invocation), failure).await {
+                return answer;
             }
         }
     })
+}
+
+/// Runs a script whose register is not known. Its first attempt has no key, and ends at the first one that it touches.
+async fn run_keyless(caller: &Caller, keyspace: Keyspace, invocation: Arc<Invocation>) -> Answer {
+    let front_end = &caller.front_end;
+    let first = invocation.clone();
+    match (front_end.workers.run(move || first.run_keyless()).await??, keyspace) {
+        (Keyless::Returned(returned), _) => finish_script(front_end, caller.team(), returned).await,
+        (Keyless::Touched(_), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),
+        (Keyless::Touched(key), Keyspace::Registers(db) | Keyspace::Bundle(db)) => {
+            let register = RegisterName { db, key };
+            RegisterJob { register, job: Job::Procedure(invocation), finish: None }.enqueue(caller).await
+        }
+    }
 }

@@ -24,6 +24,7 @@ use dkvs_transaction::jobs::Returned;
 use dkvs_transaction::jobs::calls::ScriptCalls;
 
 use super::admission::not_in_scripts;
+use super::counts::COUNTS_MISSED;
 use super::reach::{Abort, Reach};
 use super::{Invocation, ScriptCall};
 use crate::commands::call::{call, run_plan};
@@ -50,6 +51,8 @@ pub(super) struct Host<'a, 'p> {
     /// The messages to publish after the commit.
     messages: Vec<Published>,
     messages_len: usize,
+    /// Whether a `PUBLISH` has replied without the subscribers of other servers.
+    has_missed_count: bool,
     counted: Box<ScriptCalls>,
 
     /// The kind of the last command's failure, which the script may return as its own error.
@@ -70,6 +73,7 @@ impl<'a, 'p> Host<'a, 'p> {
             may_have_written: false,
             messages: Vec::new(),
             messages_len: 0,
+            has_missed_count: false,
             counted: Box::default(),
             last_failure: None,
             abort: None,
@@ -78,8 +82,13 @@ impl<'a, 'p> Host<'a, 'p> {
 
     /// Converts what the sandbox has returned into the result of the attempt.
     pub(super) fn conclude(mut self, ran: Result<Reply, String>) -> Result<Returned, Abort> {
-        if let Some(abort) = self.abort {
-            return Err(abort);
+        match self.abort {
+            // The wrong count may have led the script to a limit.
+            None | Some(Abort::Refused(_)) if self.has_missed_count => {
+                return Err(Abort::Refused(COUNTS_MISSED));
+            }
+            Some(abort) => return Err(abort),
+            None => {}
         }
         let answer = match ran {
             Err(text) => return Err(Abort::Refused(self.sandbox_limit(text))),
@@ -181,7 +190,7 @@ impl<'a, 'p> Host<'a, 'p> {
         })
     }
 
-    /// Buffers a message until the commit. So the reply can count only the subscribers of this front end.
+    /// Buffers a message until the commit. So the reply counts those who have subscribed before it is sent.
     fn publish(&mut self, words: &[Bytes]) -> Answer {
         if let Some(allowed) = self.invocation.call.allowed {
             allowed.check_channels(&words[1..2])?;
@@ -193,9 +202,11 @@ impl<'a, 'p> Host<'a, 'p> {
             let text = format!("ERR the script had no effect: its messages have more than {len_max} bytes");
             return Err(Failure::new(FailureKind::Oversized, text));
         }
-        let receivers = self.invocation.subscriptions.deliveries(&message.topic);
+        let here = self.invocation.subscriptions.deliveries(self.invocation.team(), &message.topic);
+        let elsewhere = self.invocation.counts.as_ref().map_or(Some(0), |counts| counts.get(&message.topic));
+        self.has_missed_count |= elsewhere.is_none();
         self.messages.push(message);
-        Ok(Reply::count(receivers))
+        Ok(Reply::count(here + elsewhere.unwrap_or(0)))
     }
 }
 

@@ -16,6 +16,8 @@ mod admission;
 
 mod reach;
 
+pub(crate) mod counts;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ use dkvs_commands::Slot;
 use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
 use dkvs_commands::tree::PageLimits;
 use dkvs_lua::{Sandbox, Script};
+use dkvs_proto::message::channels::Team;
 use dkvs_proto::page::PageIds;
 use dkvs_proto::wire;
 use dkvs_resp::Version;
@@ -35,6 +38,7 @@ use dkvs_transaction::procedure_limits;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use self::counts::Counts;
 use self::host::Host;
 use self::reach::{Abort, Reach};
 use crate::commands::forwarding::ForwardedProcedure;
@@ -48,6 +52,8 @@ pub(crate) struct Invocation {
     pub(crate) script: Arc<Script>,
     pub(crate) call: ScriptCall,
     pub(crate) subscriptions: Arc<Subscriptions>,
+    /// Present if it may look at the reply of a `PUBLISH`, and there are other servers.
+    pub(crate) counts: Option<Counts>,
     /// The time of all its attempts so far.
     pub(crate) run_time: Mutex<Duration>,
 }
@@ -79,7 +85,17 @@ pub(crate) enum Keyless {
 
 impl Invocation {
     pub(crate) fn new(front_end: &FrontEnd, script: Arc<Script>, call: ScriptCall) -> Self {
-        Self { script, call, subscriptions: front_end.subscriptions.clone(), run_time: Mutex::default() }
+        Self {
+            script,
+            call,
+            subscriptions: front_end.subscriptions.clone(),
+            counts: None,
+            run_time: Mutex::default(),
+        }
+    }
+
+    fn team(&self) -> Team {
+        self.call.allowed.map_or(Team::UNLIMITED, Allowed::team)
     }
 
     pub(crate) fn has_keys(&self) -> bool {
@@ -135,6 +151,10 @@ impl Procedure for Invocation {
     }
 
     fn encode(&self) -> Option<Bytes> {
+        // The counts stay at this front end.
+        if self.counts.is_some() {
+            return None;
+        }
         Some(ForwardedProcedure::Script { sha: self.script.sha(), call: self.call.clone() }.encode())
     }
 

@@ -1,12 +1,13 @@
 //! What a client may reach whose credential is limited to some databases.
 //!
-//! Such a client is never an admin, so the commands about the whole server are out of its reach already. Channels
-//! belong to no database, except those of keyspace events.
+//! Such a client is never an admin, so the commands about the whole server are out of its reach already. Its channels
+//! are those of its team, and those of its databases' keyspace events.
 
 use bytes::Bytes;
 use dkvs_auth::DatabaseLimit;
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::{self, Numbering};
+use dkvs_core::numbering::Numbering;
+use dkvs_proto::message::channels::Team;
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::commands::spec::{Execution, Handler, Spec};
 use crate::keyspace::databases;
 use crate::keyspace::old_use::EVENT_PREFIXES;
+use crate::pubsub::{event_database, team_of};
 
 /// A credential's limit, in the cluster's current numbering.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -54,9 +56,9 @@ impl Allowed {
             "dkvs.get" | "dkvs.put" | "dkvs.del" => self.check_keys(Keyspace::Quorum),
             "publish" | "spublish" => self.check_channels(&arguments[1..2]),
             "pubsub|numsub" | "pubsub|shardnumsub" => self.check_channels(&arguments[2..]),
-            // These leave out the other databases by themselves.
-            "info" | "script|kill" | "pubsub|channels" | "pubsub|shardchannels" => Ok(()),
-            "wait" | "script|load" | "pubsub|numpat" => Ok(()),
+            // These leave out the other databases and teams by themselves.
+            "info" | "script|kill" | "pubsub|channels" | "pubsub|shardchannels" | "pubsub|numpat" => Ok(()),
+            "wait" | "script|load" => Ok(()),
             _ => Err(self.beyond(spec)),
         }
     }
@@ -73,15 +75,14 @@ impl Allowed {
         }
     }
 
-    /// Whether the client may use a channel. One that only looks like those of keyspace events is refused too, because
-    /// it matches the patterns of their subscribers.
-    pub(crate) fn has_channel(self, name: &[u8]) -> bool {
-        let Some(rest) = EVENT_PREFIXES.iter().find_map(|prefix| name.strip_prefix(*prefix)) else {
-            return true;
-        };
-        let (digits, rest) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
-        let db = str::from_utf8(digits).ok().and_then(|digits| numbering::parse(digits).ok());
-        rest.starts_with(b"__:") && db.is_some_and(|db| self.limit.allows_number(db, self.numbering))
+    pub(crate) fn team(self) -> Team {
+        team_of(Some(self.limit))
+    }
+
+    /// Whether the client may use a channel. One that only looks like those of keyspace events is refused too.
+    fn has_channel(self, name: &[u8]) -> bool {
+        !EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            || event_database(name).is_some_and(|db| self.limit.allows_number(db, self.numbering))
     }
 
     pub(crate) fn check_channels(self, names: &[Bytes]) -> Result<(), Failure> {

@@ -9,6 +9,7 @@ use dkvs_commands::{Command, Reply};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::numbering::Numbering;
 use dkvs_driver::routing::snapshot::Chosen;
+use dkvs_proto::message::channels::Team;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
@@ -19,6 +20,7 @@ use super::recent_writes::RecentWrites;
 use crate::front_end::FrontEnd;
 use crate::keyspace::quorum::{Fetched, Returns, UpdateAction, Updated};
 use crate::lock;
+use crate::pubsub::team_of;
 use crate::requests::Change;
 use crate::tracking::TrackedCommand;
 
@@ -75,6 +77,11 @@ impl Caller {
     /// What the client may reach, if its credential is limited to some databases.
     pub(crate) fn allowed(&self) -> Option<Allowed> {
         self.limit.map(|limit| Allowed { limit, numbering: self.front_end.databases.numbering() })
+    }
+
+    /// The clients with which it shares channels.
+    pub(crate) fn team(&self) -> Team {
+        team_of(self.limit)
     }
 
     /// Whether the client may learn of these keys.

@@ -84,6 +84,7 @@ impl Session {
             let metrics = config.metrics.clone();
             Box::new(Subscriber::new(
                 self.client.clone(),
+                self.caller.team(),
                 subscriptions.clone(),
                 waiter_bytes.clone(),
                 metrics,

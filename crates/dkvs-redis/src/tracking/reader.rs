@@ -63,7 +63,13 @@ impl Reader {
     }
 
     pub(crate) fn is_redirect_broken(&self) -> bool {
-        lock(&self.redirect).as_ref().is_some_and(|redirect| redirect.client.strong_count() == 0)
+        lock(&self.redirect).as_ref().is_some_and(|redirect| self.target(redirect).is_none())
+    }
+
+    /// The connection of a redirect, unless it has closed, or `AUTH` has put the two into different teams.
+    fn target(&self, redirect: &Redirect) -> Option<Arc<Client>> {
+        let limit = self.client.about().limit();
+        redirect.client.upgrade().filter(|target| target.about().limit() == limit)
     }
 
     /// Keeps later broadcasts behind the reply to the command with this number, which they may make stale.
@@ -77,7 +83,7 @@ impl Reader {
             return;
         }
         let redirect = lock(&self.redirect).clone();
-        match redirect.map(|redirect| redirect.client.upgrade().ok_or(redirect.id)) {
+        match redirect.map(|redirect| self.target(&redirect).ok_or(redirect.id)) {
             None => tell(&self.client, Notice::Stale(keys), after, budget),
             // The reply goes to another connection, so this notice has none to wait for.
             Some(Ok(target)) => tell(&target, Notice::Stale(keys), 0, budget),

@@ -84,7 +84,7 @@ pub enum Watched {
 pub type Revisions = BTreeMap<Bytes, u64>;
 
 /// One piece of work in a transaction. On its way to another front end, `P` is an encoded procedure.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum Job<P = Arc<dyn Procedure>> {
     /// Runs a command.
     Command {

@@ -1,5 +1,6 @@
 //! The messages between Redis front ends that have test vectors.
 
+use dkvs_proto::message::channels::{ChannelAsk, Gap, Post, Standing, Team};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic, TopicKind};
 use dkvs_proto::message::{Answer, Request};
@@ -11,7 +12,23 @@ pub(super) fn messages() -> Vec<Golden> {
     let answers = |name, answer| Golden::Answer(name, Answer::Client(ClientAnswer::FrontEnd(answer)));
     let topic = |kind| Topic { kind, name: "a".into() };
     let message = Published { topic: topic(TopicKind::Channel), payload: "hi".into() };
+    let channels = |name, ask| asks(name, FrontEndAsk::Channels(ask));
+    let team = Team(6);
+    let post = Post::Message(team, message.clone());
+    let gap = Post::Gap(Gap { team, channel: topic(TopicKind::Shard), is_prefix: true, age_ms: 7 });
+    let standing = Standing { age_ms: 7, has_gaps: true };
     vec![
+        channels("front_end_ask/deliver", ChannelAsk::Deliver(vec![post])),
+        channels("front_end_ask/spread_posts", ChannelAsk::Spread(vec![gap])),
+        channels(
+            "front_end_ask/team_subscribers",
+            ChannelAsk::Subscribers(team, vec![topic(TopicKind::Shard)]),
+        ),
+        channels("front_end_ask/receivers", ChannelAsk::Receivers(team, vec![topic(TopicKind::Channel)])),
+        channels("front_end_ask/team_topics", ChannelAsk::Topics(team, topic(TopicKind::Pattern))),
+        channels("front_end_ask/standing", ChannelAsk::Standing("a:1".into())),
+        channels("front_end_ask/farewell", ChannelAsk::Farewell("a:1".into())),
+        answers("front_end_answer/standing", FrontEndAnswer::Standing(standing)),
         asks("front_end_ask/address", FrontEndAsk::Address),
         asks("front_end_ask/publish", FrontEndAsk::Publish(vec![message])),
         asks("front_end_ask/subscribers", FrontEndAsk::Subscribers(vec![topic(TopicKind::Shard)])),

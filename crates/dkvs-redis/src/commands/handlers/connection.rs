@@ -107,6 +107,9 @@ fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(
     session.caller.role = Some(credential.role());
     session.caller.limit = credential.limit();
     session.client.about().credential = Some(credential);
+    if let Some(subscriber) = &session.subscriber {
+        subscriber.join(session.caller.team());
+    }
     super::tracking::update_broadcasts(session, Vec::new());
     Ok(())
 }

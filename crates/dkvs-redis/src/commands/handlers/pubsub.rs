@@ -1,11 +1,11 @@
-//! `PUBLISH` and `PUBSUB`. Their numbers are sums over all servers that are up.
+//! `PUBLISH` and `PUBSUB`. Their numbers are sums over all servers that are up, for the caller's team.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_proto::limits::LIST_LEN_MAX;
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic, TopicKind};
+use dkvs_proto::message::channels::{ChannelAsk, Post};
+use dkvs_proto::message::front_end::{FrontEndAnswer, Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
@@ -13,7 +13,6 @@ use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
 use super::server::too_many;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::front_end::FrontEnd;
 use crate::pubsub::may_be_truncated;
 use crate::session::Caller;
 
@@ -21,7 +20,7 @@ use crate::session::Caller;
 pub(crate) fn publish(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let message = message(arguments)?;
     caller.front_end.peers.check_outboxes(&message.topic)?;
-    let receivers = caller.front_end.peers.publish(message);
+    let receivers = caller.front_end.peers.publish(Post::Message(caller.team(), message));
     Ok(Box::pin(async { Ok(Reply::count(receivers.await)) }))
 }
 
@@ -43,7 +42,7 @@ pub(crate) fn topic(arguments: &[Bytes]) -> Topic {
 
 /// `PUBSUB NUMSUB [channel …]` and `PUBSUB SHARDNUMSUB [channel …]`
 pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let front_end = caller.front_end.clone();
+    let caller = caller.clone();
     let kind = kind(&arguments[1]);
     let topics: Vec<_> = arguments[2..].iter().map(|name| Topic { kind, name: name.clone() }).collect();
     if topics.len() > LIST_LEN_MAX || arguments.iter().map(Bytes::len).sum::<usize>() > MESSAGE_LEN_MAX {
@@ -52,13 +51,9 @@ pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
         ));
     }
     start(async move {
-        let mut sums: Vec<_> =
-            topics.iter().map(|topic| front_end.subscriptions.subscribers(topic)).collect();
-        // A cluster client asks each server, and adds up the counts by itself.
-        let ask = FrontEndAsk::Subscribers(topics.clone());
-        let answers =
-            if front_end.config.is_cluster { Vec::new() } else { front_end.peers.ask_all(&ask).await };
-        for answer in answers {
+        let here = |topic| caller.front_end.subscriptions.subscribers(caller.team(), topic);
+        let mut sums: Vec<_> = topics.iter().map(here).collect();
+        for answer in ask_others(&caller, ChannelAsk::Subscribers(caller.team(), topics.clone())).await {
             if let FrontEndAnswer::Counts(counts) = answer {
                 for (sum, count) in sums.iter_mut().zip(counts) {
                     *sum += count as usize;
@@ -78,29 +73,21 @@ pub(crate) fn channels(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
     if arguments.len() > 3 {
         return Err(too_many("PUBSUB", &arguments[1]));
     }
-    let names = names(caller.front_end.clone(), kind(&arguments[1]), arguments.get(2).cloned());
-    let allowed = caller.allowed();
-    let is_allowed = move |name: &Bytes| allowed.is_none_or(|allowed| allowed.has_channel(name));
-    start(
-        async move { Ok(Reply::Array(names.await?.into_iter().filter(is_allowed).map(Reply::Bulk).collect())) },
-    )
+    let names = names(caller.clone(), kind(&arguments[1]), arguments.get(2).cloned());
+    start(async move { Ok(Reply::Array(names.await?.into_iter().map(Reply::Bulk).collect())) })
 }
 
 /// `PUBSUB NUMPAT`
 pub(crate) fn numpat(caller: &Caller, _: &[Bytes]) -> Result<Running, Failure> {
-    let names = names(caller.front_end.clone(), TopicKind::Pattern, None);
+    let names = names(caller.clone(), TopicKind::Pattern, None);
     start(async { Ok(Reply::count(names.await?.len())) })
 }
 
 /// The names that have a subscriber on any server.
-async fn names(
-    front_end: Arc<FrontEnd>,
-    kind: TopicKind,
-    pattern: Option<Bytes>,
-) -> Result<BTreeSet<Bytes>, Failure> {
+async fn names(caller: Caller, kind: TopicKind, pattern: Option<Bytes>) -> Result<BTreeSet<Bytes>, Failure> {
     let pattern = Topic { kind, name: pattern.unwrap_or(Bytes::from_static(b"*")) };
-    let mut topics = front_end.subscriptions.topics(&pattern);
-    for answer in front_end.peers.ask_all(&FrontEndAsk::Topics(pattern)).await {
+    let mut topics = caller.front_end.subscriptions.topics(caller.team(), &pattern);
+    for answer in ask_others(&caller, ChannelAsk::Topics(caller.team(), pattern)).await {
         if let FrontEndAnswer::Topics(more) = answer {
             if may_be_truncated(&more) {
                 return Err(Failure::limit(
@@ -112,6 +99,16 @@ async fn names(
         }
     }
     Ok(topics.into_iter().map(|topic| topic.name).collect())
+}
+
+/// Asks the other servers, unless the caller may be a cluster client. Such a client has only database 0, asks each
+/// server, and adds up the replies by itself.
+async fn ask_others(caller: &Caller, ask: ChannelAsk) -> Vec<FrontEndAnswer> {
+    if caller.front_end.config.is_cluster && caller.db == 0 {
+        return Vec::new();
+    }
+    let peers = &caller.front_end.peers;
+    peers.ask_all(&peers.in_protocol(ask)).await
 }
 
 /// The names of all commands and subcommands for shard channels begin with an S, and no others do.

@@ -205,11 +205,13 @@ fn prefixes_of(session: &Session) -> Vec<Bytes> {
 }
 
 /// Finds the target of `REDIRECT`. Each front end counts its ids from a random number, so an id from another server
-/// does not match a local client. A client with a limit cannot send invalidations to the connections of others.
+/// does not match a local client. Invalidations stay within a team, and a client with a limit sends them only to its own
+/// connections.
 fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
     let id = integer(id).ok_or(Failure::NO_INTEGER)?;
     let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));
     let is_visible = |client: &Arc<Client>| visible_clients(session).iter().any(|it| it.id == client.id);
+    let client = client.filter(|client| client.about().limit() == session.caller.limit);
     let client = client.filter(|client| session.caller.limit.is_none() || is_visible(client));
     client.ok_or(Failure::fixed("ERR The client ID you want redirect to does not exist"))
 }

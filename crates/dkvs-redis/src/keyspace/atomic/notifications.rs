@@ -10,13 +10,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::ServerName;
 use dkvs_commands::transaction::{Note, WorkingCopy};
 use dkvs_commands::{Event, EventFlags};
 use dkvs_core::keyspace::RegisterName;
+use dkvs_proto::message::channels::{Gap, Post, Team};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
@@ -28,7 +28,6 @@ use tokio::task::coop::consume_budget;
 use super::Registers;
 use crate::peers::Peers;
 use crate::peers::inbox::Inbox;
-use crate::pubsub::Gap;
 use crate::tracking::{TrackedCommand, Tracking, Written};
 
 /// The recipients of notifications about changes in bundles: tracking clients, subscribers and counters.
@@ -160,17 +159,15 @@ impl Audience {
                 Note::Event(event, key, flags) => {
                     for message in messages(flags.channel_db(db, numbering), *event, key, *flags) {
                         peers.wait_for_outboxes(&message.topic).await;
-                        drop(peers.publish(message));
+                        drop(peers.publish(Post::Message(Team::UNLIMITED, message)));
                     }
                 }
                 // Without a key, each channel is the prefix of those that the lost events had.
                 Note::EventsLost(event, flags) => {
                     for message in messages(flags.channel_db(db, numbering), *event, b"", *flags) {
-                        drop(
-                            peers.publish(
-                                Gap { prefix: message.topic.name, age: Duration::ZERO }.into_message(),
-                            ),
-                        );
+                        let gap =
+                            Gap { team: Team::UNLIMITED, channel: message.topic, is_prefix: true, age_ms: 0 };
+                        drop(peers.publish(Post::Gap(gap)));
                     }
                 }
                 Note::Read(..) | Note::Written(_) | Note::OwnWrite(..) | Note::AllWritten => {}

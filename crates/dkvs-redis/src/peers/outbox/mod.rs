@@ -5,7 +5,9 @@
 //! One request is in flight at a time, so messages keep their order, and those that wait share the next request. No
 //! message is sent twice. Messages are also sent to a server that seems down, since it may just have returned, but no
 //! publisher waits for it. Once it answers again, it gets a [`Gap`] for the messages that it may have missed.
+//! The other direction is watched by [`doubt`].
 
+mod doubt;
 mod topics;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,25 +16,29 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use dkvs::{Client, ServerName};
-use dkvs_core::membership::features::GAPS_PROTOCOL;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_net::pacer::Pacer;
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
+use dkvs_proto::message::channels::{ChannelAsk, Gap, Post};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::future::{join, join4};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::Peers;
+use self::doubt::Trust;
 use super::interest::{Interest, Told};
+use super::{Peers, older};
 use crate::address::Address;
 use crate::lock;
-use crate::pubsub::{Gap, Losses, message_len};
+use crate::pubsub::{Losses, gap_of, post_len};
 
 /// Pause after a failed request, because one to a closed port fails at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// No further message joins a request of this many bytes.
 const REQUEST_LEN: usize = 128 << 10;
+
+/// The channels of lost messages may take this part of the share for messages.
+const LOSSES_DIVISOR: usize = 4;
 
 pub(crate) struct Outbox {
     pub(super) server: ServerName,
@@ -97,22 +103,32 @@ impl Peer {
 
 struct OutboxState {
     peer: Peer,
-    waiting: VecDeque<(Way, QueuedMessage)>,
+    trust: Trust,
+    waiting: VecDeque<(Way, QueuedPost)>,
     waiting_len: usize,
     sending: Option<Way>,
     losses: Losses,
-    /// When the last message was pushed.
-    last_push: Instant,
+    /// Whether the request in flight has gaps from `losses`.
+    is_sending_gaps: bool,
     is_probe_due: bool,
     probe_requested: Option<Instant>,
 }
 
-/// A message, and the publisher that waits for the number of its receivers.
-type QueuedMessage = (Published, Option<oneshot::Sender<u32>>);
+struct QueuedPost {
+    post: Post,
+    queued: Instant,
+    /// The publisher that waits for the number of receivers.
+    publisher: Option<oneshot::Sender<u32>>,
+}
 
 impl OutboxState {
-    fn note_loss(&mut self, channel: &[u8]) {
-        self.losses.add(channel, self.last_push);
+    /// Records the loss of a post that was queued at this time.
+    fn note_loss(&mut self, gap: &Gap, queued: Instant) {
+        self.losses.add(gap, queued.checked_sub(Duration::from_millis(gap.age_ms)).unwrap_or(queued));
+    }
+
+    fn has_gaps(&self) -> bool {
+        !self.losses.is_empty() || self.is_sending_gaps
     }
 }
 
@@ -121,8 +137,9 @@ impl Outbox {
         let state = OutboxState {
             peer: Peer { reach: Reach::Fit, address: None, is_far: false },
             sending: None,
-            losses: Losses::new(),
-            last_push: Instant::now(),
+            trust: Trust::Absent { until: Instant::now() },
+            losses: Losses::new(memory::share(Share::Messages) / LOSSES_DIVISOR),
+            is_sending_gaps: false,
             waiting: VecDeque::new(),
             waiting_len: 0,
             is_probe_due: false,
@@ -198,6 +215,17 @@ impl Outbox {
         lock(&self.state).peer.clone()
     }
 
+    /// Whether the server has yet to learn of lost messages.
+    pub(super) fn has_gaps(&self) -> bool {
+        lock(&self.state).has_gaps()
+    }
+
+    /// Whether the server has got each message, or a gap for it.
+    pub(super) fn is_settled(&self) -> bool {
+        let state = lock(&self.state);
+        state.waiting.is_empty() && state.sending.is_none() && !state.has_gaps()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         lock(&self.state).waiting_len >= memory::share(Share::Messages)
     }
@@ -210,18 +238,18 @@ impl Outbox {
     }
 
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
-    pub(super) fn push(&self, message: Published, way: Way) -> Option<oneshot::Receiver<u32>> {
+    pub(super) fn push(&self, post: Post, way: Way) -> Option<oneshot::Receiver<u32>> {
         let mut state = lock(&self.state);
-        state.last_push = Instant::now();
+        let queued = Instant::now();
         if state.waiting_len >= memory::share(Share::Messages) {
-            state.note_loss(&message.topic.name);
+            state.note_loss(&gap_of(&post), queued);
             return None;
         }
         // No publisher waits for a server that is down.
         let channel = if state.peer.is_up() { Some(oneshot::channel()) } else { None };
         let (publisher, count) = channel.unzip();
-        state.waiting_len += message_len(&message);
-        state.waiting.push_back((way, (message, publisher)));
+        state.waiting_len += post_len(&post);
+        state.waiting.push_back((way, QueuedPost { post, queued, publisher }));
         self.has_work.notify_one();
         count
     }
@@ -261,7 +289,9 @@ impl Outbox {
             let before = self.peer();
             let is_probe_due = std::mem::take(&mut lock(&self.state).is_probe_due);
             let reach = if is_probe_due {
+                let began = Instant::now();
                 let reach = self.probe(cluster, before.is_up()).await;
+                self.follow_probe(cluster, peers, reach, began).await;
                 // Slow probes must leave time for messages.
                 let mut state = lock(&self.state);
                 state.is_probe_due &= state.waiting.is_empty();
@@ -322,27 +352,14 @@ impl Outbox {
         Reach::Fit
     }
 
-    async fn send(
-        &self,
-        cluster: &Client,
-        peers: &Weak<Peers>,
-        way: Way,
-        mut batch: Vec<QueuedMessage>,
-    ) -> bool {
-        if !cluster.ring().features().speaks(GAPS_PROTOCOL) {
-            batch.retain(|(message, _)| !Gap::is_topic(&message.topic));
-        }
-        let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let channels = Vec::from_iter(messages.iter().map(|message| message.topic.name.clone()));
-        let ask =
-            if way == Way::Direct { FrontEndAsk::Publish(messages) } else { FrontEndAsk::Spread(messages) };
+    async fn send(&self, cluster: &Client, peers: &Weak<Peers>, way: Way, batch: Vec<QueuedPost>) -> bool {
+        let at_risk = Vec::from_iter(batch.iter().map(|it| (gap_of(&it.post), it.queued)));
+        let (posts, publishers): (Vec<_>, Vec<_>) =
+            batch.into_iter().map(|it| (it.post, it.publisher)).unzip();
+        let ask = if way == Way::Direct { ChannelAsk::Deliver(posts) } else { ChannelAsk::Spread(posts) };
+        let ask = older::in_protocol(cluster.ring().features(), ask);
         let answer = cluster.driver().ask_front_end(&self.server, ask).await;
-        lock(&self.state).sending = None;
-        if answer.is_none() {
-            for channel in &channels {
-                lock(&self.state).note_loss(channel);
-            }
-        }
+        self.end_sending(if answer.is_none() { &at_risk } else { &[] });
         if let Some(FrontEndAnswer::Counts(counts)) = &answer {
             for (publisher, count) in publishers.into_iter().zip(counts) {
                 // The publisher may have left.
@@ -359,12 +376,23 @@ impl Outbox {
         answer.is_some()
     }
 
-    fn take(&self) -> Option<(Way, Vec<QueuedMessage>)> {
+    fn end_sending(&self, lost: &[(Gap, Instant)]) {
+        let mut state = lock(&self.state);
+        state.sending = None;
+        state.is_sending_gaps = false;
+        for (gap, queued) in lost {
+            state.note_loss(gap, *queued);
+        }
+    }
+
+    fn take(&self) -> Option<(Way, Vec<QueuedPost>)> {
         let mut state = lock(&self.state);
         // Gaps go ahead of the waiting messages. A server that seems down is not called only for their sake.
         if !state.losses.is_empty() && (state.peer.is_up() || !state.waiting.is_empty()) {
             let way = if state.peer.is_far { Way::Carrier } else { Way::Direct };
-            return Some((way, state.losses.take_gaps().map(|gap| (gap.into_message(), None)).collect()));
+            let queued = |gap| QueuedPost { post: Post::Gap(gap), queued: Instant::now(), publisher: None };
+            state.is_sending_gaps = true;
+            return Some((way, state.losses.take_gaps(REQUEST_LEN).into_iter().map(queued).collect()));
         }
         let (way, _) = *state.waiting.front()?;
         let mut batch = Vec::new();
@@ -373,7 +401,7 @@ impl Outbox {
             && state.waiting.front().is_some_and(|(next, _)| *next == way)
             && let Some((_, waiting)) = state.waiting.pop_front()
         {
-            len += message_len(&waiting.0);
+            len += post_len(&waiting.post);
             batch.push(waiting);
         }
         state.waiting_len -= len;
@@ -386,8 +414,8 @@ impl Outbox {
         let mut state = lock(&self.state);
         state.peer.reach = reach;
         if !state.peer.is_up() {
-            for (_, (message, _)) in std::mem::take(&mut state.waiting) {
-                state.note_loss(&message.topic.name);
+            for (_, waiting) in std::mem::take(&mut state.waiting) {
+                state.note_loss(&gap_of(&waiting.post), waiting.queued);
             }
             state.waiting_len = 0;
             // The server's announcements of new topics may have been lost.

@@ -84,7 +84,7 @@ impl Outbox {
             clients
                 .retain(|_, confirmed| confirmed.elapsed() >= Duration::from_millis(filtered_ms_ago.into()));
             if !clients.is_empty() {
-                subscriptions.disconnect(|_, _, mailbox| clients.contains_key(&mailbox.client.id));
+                subscriptions.disconnect(|_, _, it| clients.contains_key(&it.mailbox.client.id));
             }
         }
     }

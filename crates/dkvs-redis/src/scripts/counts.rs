@@ -1,0 +1,81 @@
+//! The subscribers at other servers, for a script that looks at the reply of its `PUBLISH`.
+//!
+//! A script cannot wait for other servers, because it would hold up its register. So an attempt that publishes on a
+//! channel whose count it lacks is rolled back. The front end asks for the counts outside the register's queue, and runs
+//! the script again. Meanwhile the later commands of its connection wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use dkvs_proto::message::front_end::Topic;
+use dkvs_transaction::failure::Failure;
+
+use super::Invocation;
+use crate::lock;
+use crate::peers::Peers;
+
+/// No client gets this error, because the script runs again.
+pub(super) const COUNTS_MISSED: Failure =
+    Failure::fixed("ERR the script needs the subscribers of other servers");
+
+/// The most times that one script asks. It may publish on other channels in each attempt, and then counts only the local
+/// subscribers of the last ones.
+const ROUNDS_MAX: usize = 8;
+
+/// No further channel joins a round that has so many bytes.
+const ROUND_LEN: usize = 1 << 20;
+
+/// What a channel costs beside its name.
+const CHANNEL_LEN: usize = 32;
+
+#[derive(Default)]
+pub(crate) struct Counts(Mutex<Learned>);
+
+#[derive(Default)]
+struct Learned {
+    known: BTreeMap<Topic, usize>,
+    /// The channels to ask for in the next round.
+    missed: BTreeSet<Topic>,
+    missed_len: usize,
+    rounds: usize,
+}
+
+impl Counts {
+    /// The receivers of a message at other servers. `None` if the attempt has to be repeated for that.
+    pub(super) fn get(&self, channel: &Topic) -> Option<usize> {
+        let mut learned = lock(&self.0);
+        if let Some(count) = learned.known.get(channel) {
+            return Some(*count);
+        }
+        if learned.rounds == ROUNDS_MAX {
+            return Some(0);
+        }
+        if learned.missed_len < ROUND_LEN && learned.missed.insert(channel.clone()) {
+            learned.missed_len += CHANNEL_LEN + channel.name.len();
+        }
+        None
+    }
+}
+
+/// Asks for the counts that these scripts have missed, if that is the `failure` of their step. Returns whether the step
+/// must run again.
+pub(crate) async fn learn_missed(peers: &Arc<Peers>, scripts: &[Arc<Invocation>], failure: &Failure) -> bool {
+    if *failure != COUNTS_MISSED {
+        return false;
+    }
+    let mut has_learned = false;
+    for script in scripts {
+        let Some(Counts(learned)) = &script.counts else { continue };
+        let channels = Vec::from_iter(std::mem::take(&mut lock(learned).missed));
+        if channels.is_empty() {
+            continue;
+        }
+        let counts = peers.count_receivers(script.team(), &channels).await;
+        let mut learned = lock(learned);
+        learned.known.extend(channels.into_iter().zip(counts));
+        learned.missed_len = 0;
+        learned.rounds += 1;
+        has_learned = true;
+    }
+    has_learned
+}
