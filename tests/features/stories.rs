@@ -105,6 +105,7 @@ mod network {
 mod notifications {
     mod broadcast_stories;
     mod counts_stories;
+    mod keyspace_stories;
     mod pubsub_stories;
     mod teams_stories;
     mod tracking_stories;
@@ -118,12 +119,16 @@ mod quorums {
 
 mod redis {
     mod barriers_stories;
+    mod cluster_mode_stories;
+    mod monitor_stories;
     mod neighbors_stories;
     mod numbering_stories;
     mod options_stories;
     mod read_cache_stories;
     mod resends_stories;
+    mod scripts_stories;
     mod transactions_stories;
+    mod wait_stories;
 }
 
 mod registers {

@@ -50,14 +50,21 @@ impl Event {
 }
 
 impl EventFlags {
-    /// `None` if a letter is unknown. `db` is the database as the client has named it.
+    /// `None` if a letter is unknown.
     #[must_use]
-    pub fn parse(text: &[u8], db: u8) -> Option<Self> {
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let mut bits = 0;
         for letter in str::from_utf8(text).ok()?.replace('A', ALL_CLASSES).chars() {
             bits |= 1 << LETTERS.find(letter)?;
         }
-        Some(Self(if db == 0 && bits != 0 { bits | DB0_BIT } else { bits }))
+        Some(Self(bits))
+    }
+
+    /// The same letters, for a bundle whose channels shall have the number `db`.
+    #[must_use]
+    pub fn set_through(self, db: u8) -> Self {
+        let letters = self.0 & !DB0_BIT;
+        Self(if db == 0 && letters != 0 { letters | DB0_BIT } else { letters })
     }
 
     /// The flags of a bundle whose register has this value.

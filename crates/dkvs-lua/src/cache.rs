@@ -1,6 +1,7 @@
 //! The script cache behind `EVALSHA`. Each front end has its own, and evicts the least recently used scripts.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::script::Script;
@@ -21,9 +22,9 @@ pub struct ScriptCache(Mutex<Generations>);
 /// An approximate LRU. Using a script moves it to `young`. When `young` is full, it replaces `old`.
 #[derive(Default)]
 struct Generations {
-    young: HashMap<Vec<u8>, Arc<Script>>,
+    young: BTreeMap<Vec<u8>, Arc<Script>>,
     young_len: usize,
-    old: HashMap<Vec<u8>, Arc<Script>>,
+    old: BTreeMap<Vec<u8>, Arc<Script>>,
 }
 
 impl ScriptCache {
@@ -41,6 +42,14 @@ impl ScriptCache {
     /// Adds a script. The caller has checked that it compiles.
     pub fn insert(&self, script: Arc<Script>) {
         self.lock().insert(script);
+    }
+
+    /// The script whose hash is the next after `sha`. This does not count as a use.
+    pub fn next_after(&self, sha: &[u8]) -> Option<Arc<Script>> {
+        let scripts = self.lock();
+        let later = (Excluded(sha), Unbounded);
+        let next = [&scripts.young, &scripts.old].map(|generation| generation.range::<[u8], _>(later).next());
+        next.into_iter().flatten().min_by_key(|(sha, _)| *sha).map(|(_, script)| script.clone())
     }
 
     /// The number of scripts.
@@ -65,8 +74,11 @@ impl Generations {
             self.old = std::mem::take(&mut self.young);
             self.young_len = 0;
         }
-        self.young_len += ENTRY_LEN + script.source().len();
-        self.young.insert(script.sha().into(), script);
+        let len = ENTRY_LEN + script.source().len();
+        self.old.remove(script.sha().as_bytes());
+        if self.young.insert(script.sha().into(), script).is_none() {
+            self.young_len += len;
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 //! Each thread has its own cluster client, and batches and caches its own reads. All other state is shared. So the
 //! writes of a key wait in one queue, whichever threads they come from.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dkvs::Client;
@@ -12,7 +12,6 @@ use dkvs::register::BUNDLES;
 use dkvs_commands::glob;
 use dkvs_driver::absence::Absences;
 use dkvs_driver::read::cache::ReadCacheConfig;
-use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
 use dkvs_metrics::busy_keys::BusyKeys;
 use dkvs_metrics::memory::{self, Share};
@@ -24,6 +23,7 @@ use dkvs_transaction::machine::workers::Workers;
 use dkvs_transaction::{BundleSizes, Transactions, machine};
 use tokio::time::Instant;
 
+use crate::address::Address;
 use crate::clients::Clients;
 use crate::command_stats::CommandStats;
 use crate::config::Config;
@@ -36,6 +36,7 @@ use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
 use crate::request_budget::RequestBudget;
+use crate::scripts::shared::SharedScripts;
 use crate::slow_log::SlowLog;
 use crate::tracking::Tracking;
 
@@ -52,11 +53,13 @@ pub(crate) struct FrontEnd {
     pub(crate) registers: Arc<Registers>,
     pub(crate) blocked: Arc<Blocked>,
     pub(crate) databases: Arc<Databases>,
-    pub(crate) scripts: Arc<ScriptCache>,
+    pub(crate) scripts: Arc<SharedScripts>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) peers: Arc<Peers>,
+    /// The address that the other front ends are told. An empty host stands for that of the server.
+    pub(crate) address: Arc<OnceLock<Address>>,
     pub(crate) drain: Arc<Drain>,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) monitors: Arc<Monitors>,
@@ -128,11 +131,12 @@ impl FrontEnd {
             cluster,
             registers,
             blocked: Arc::new(Blocked::new(waiter_bytes.clone())),
-            scripts: Arc::default(),
+            scripts: SharedScripts::new(peers.clone()),
             workers,
             subscriptions,
             tracking,
             peers,
+            address: Arc::default(),
             drain: Arc::default(),
             slow_log: Arc::new(SlowLog::new()),
             monitors: Monitors::new(),

@@ -146,12 +146,14 @@ async fn run(
     background.spawn(front_end.tracking.clone().run());
     background.spawn(front_end.peers.clone().announce_held_up());
     background.spawn(front_end.peers.clone().doubt_after_pauses());
+    background.spawn(front_end.scripts.clone().catch_up());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);
     probes.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut probe_count = 0;
     if let Some(bound) = bound {
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
+        front_end.address.get_or_init(|| address.clone());
         background.spawn(front_end.config.inbox.clone().serve(front_end.clone(), address));
     }
     let mut connections = JoinSet::new();
@@ -172,6 +174,10 @@ async fn run(
             _ = probes.tick() => {
                 probe_count += 1;
                 front_end.peers.probe(probe_count);
+                // Cluster clients compare the lists of nodes, so even the first list must be complete.
+                if front_end.config.is_cluster {
+                    front_end.peers.discover();
+                }
             }
             _ = drain_check.tick() => if front_end.follow_drain() {
                 std::mem::replace(&mut closing, stop.child_token()).cancel();

@@ -1,4 +1,7 @@
-//! `MONITOR`: shows connections the commands that this front end gets.
+//! `MONITOR`: shows connections the commands that have run through this front end.
+//!
+//! A command is shown when it ends, because only its reply tells whether it has run. A script may be attempted several
+//! times, so its commands wait in a [`Transcript`] until then.
 //!
 //! The lines wait in a monitor's queue of [notices](crate::invalidations), so one that does not read is disconnected.
 
@@ -7,12 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
-use dkvs_metrics::Budget;
 use dkvs_metrics::memory::{self, Share};
+use dkvs_metrics::{Budget, Permit};
+use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::machine::time;
 
 use crate::clients::Client;
-use crate::commands::spec::Spec;
+use crate::commands::spec::{Answer, Spec};
 use crate::invalidations::Notice;
 use crate::lock;
 use crate::slow_log::words::redacted;
@@ -20,17 +24,49 @@ use crate::slow_log::words::redacted;
 /// A line is cut after about this many bytes of arguments.
 const SHOWN_LEN_MAX: usize = 64 << 10;
 
+/// The bytes that a line takes in a monitor's queue, beside its words.
+const LINE_OVERHEAD_LEN: usize = 128;
+
+/// Stands for words or commands that are left out.
+const CUT: &str = " \"...\"";
+
 pub(crate) struct Monitors {
     all: Mutex<Vec<Weak<Client>>>,
     /// Lets commands skip the lock while nobody monitors.
     has_any: AtomicBool,
     undelivered: Budget,
+    /// Limits all transcripts together, to half of what one monitor's queue holds.
+    transcribed: Budget,
+}
+
+/// A command that has ended.
+pub(crate) struct Ended<'a> {
+    pub(crate) spec: &'a Spec,
+    pub(crate) words: &'a [Bytes],
+    pub(crate) failure: Option<&'a Failure>,
+    pub(crate) transcript: Option<&'a Transcript>,
+}
+
+/// The commands of the last attempt at a script.
+pub(crate) struct Transcript {
+    attempt: Mutex<Attempt>,
+    budget: Budget,
+}
+
+#[derive(Default)]
+struct Attempt {
+    commands: Vec<(String, Permit)>,
+    /// Whether later commands are missing, for lack of memory.
+    is_cut: bool,
+    /// Set once the script has returned.
+    result: Option<Result<(), Failure>>,
 }
 
 impl Monitors {
     pub(crate) fn new() -> Arc<Self> {
         let undelivered = Budget::new(memory::share(Share::Messages));
-        Arc::new(Self { all: Mutex::default(), has_any: AtomicBool::new(false), undelivered })
+        let transcribed = Budget::new(undelivered.limit() / 4);
+        Arc::new(Self { all: Mutex::default(), has_any: AtomicBool::new(false), undelivered, transcribed })
     }
 
     pub(crate) fn add(&self, client: &Arc<Client>) {
@@ -41,16 +77,43 @@ impl Monitors {
         self.has_any.store(true, Ordering::Relaxed);
     }
 
-    /// Shows a command that `sender` may run. As in Redis, administrative ones are left out.
-    pub(crate) fn show(&self, sender: &Client, db: u8, spec: &Spec, words: &[Bytes]) {
-        if !self.has_any.load(Ordering::Relaxed) || spec.flags.names.contains(&"admin") {
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::Relaxed)
+    }
+
+    /// A transcript for a script that begins now. `None` while nobody monitors.
+    pub(crate) fn transcript(&self) -> Option<Box<Transcript>> {
+        self.has_any()
+            .then(|| Box::new(Transcript { attempt: Mutex::default(), budget: self.transcribed.clone() }))
+    }
+
+    /// Shows a command if it has run, and then those that it has called. As in Redis, administrative ones are left out.
+    pub(crate) fn show(
+        &self,
+        sender: &Client,
+        db: u8,
+        Ended { spec, words, failure, transcript }: Ended<'_>,
+    ) {
+        let attempt = transcript.and_then(|transcript| transcript.take_if_counted(failure));
+        if spec.flags.names.contains(&"admin") || attempt.is_none() && !has_run(failure) {
             return;
         }
-        let line = line(sender, db, spec, words);
+        let now = time::since_1970();
+        let start = format!("{}.{:06} [{db}", now.as_secs(), now.subsec_micros());
+        let mut lines = vec![format!("{start} {}]{}", sender.address, quoted(spec, words))];
+        if let Some(Attempt { commands, is_cut, .. }) = attempt {
+            lines.extend(commands.into_iter().map(|(command, _)| format!("{start} lua]{command}")));
+            lines.extend(is_cut.then(|| format!("{start} lua]{CUT}")));
+        }
+        self.send(&lines);
+    }
+
+    fn send(&self, lines: &[String]) {
         let mut all = lock(&self.all);
         all.retain(|monitor| {
             let Some(monitor) = monitor.upgrade().filter(|monitor| monitor.about().is_monitor) else { return false };
-            let is_queued = monitor.invalidations.push(Notice::Command(line.clone()), 0, &self.undelivered).is_ok();
+            let push = |line: &String| monitor.invalidations.push(Notice::Command(line.clone()), 0, &self.undelivered);
+            let is_queued = lines.iter().try_for_each(push).is_ok();
             if !is_queued {
                 tracing::warn!(client = %monitor.address, "a Redis monitor does not keep up, so its connection is closed");
                 monitor.closed.cancel();
@@ -61,16 +124,52 @@ impl Monitors {
     }
 }
 
-fn line(sender: &Client, db: u8, spec: &Spec, words: &[Bytes]) -> String {
-    let now = time::since_1970();
-    let mut line = format!("{}.{:06} [{db} {}]", now.as_secs(), now.subsec_micros(), sender.address);
+impl Transcript {
+    pub(crate) fn begin_attempt(&self) {
+        *lock(&self.attempt) = Attempt::default();
+    }
+
+    /// Adds a command that the script has called.
+    pub(crate) fn add(&self, spec: &Spec, words: &[Bytes], failure: Option<&Failure>) {
+        let mut attempt = lock(&self.attempt);
+        let is_forbidden = failure.is_some() && spec.flags.names.contains(&"noscript");
+        if attempt.is_cut || is_forbidden || !has_run(failure) {
+            return;
+        }
+        let command = quoted(spec, words);
+        match self.budget.try_take(LINE_OVERHEAD_LEN + command.len()) {
+            Some(permit) => attempt.commands.push((command, permit)),
+            None => attempt.is_cut = true,
+        }
+    }
+
+    pub(crate) fn end_attempt(&self, answer: &Answer) {
+        lock(&self.attempt).result = Some(answer.as_ref().map(drop).map_err(Failure::clone));
+    }
+
+    /// The last attempt, if the client's reply is its result. Any other failure has discarded the attempt.
+    fn take_if_counted(&self, failure: Option<&Failure>) -> Option<Attempt> {
+        let attempt = std::mem::take(&mut *lock(&self.attempt));
+        let has_counted = attempt.result.as_ref()?.as_ref().err() == failure;
+        has_counted.then_some(attempt)
+    }
+}
+
+/// Whether a command that ends so may have run. As in Redis, that includes one whose arguments were wrong.
+fn has_run(failure: Option<&Failure>) -> bool {
+    failure.is_none_or(|failure| matches!(failure.kind(), FailureKind::Invalid | FailureKind::Unknown))
+}
+
+/// The words of a command, each after a space.
+fn quoted(spec: &Spec, words: &[Bytes]) -> String {
+    let mut line = String::new();
     let mut len_left = SHOWN_LEN_MAX;
     for word in redacted(spec.name, words) {
         let shown = &word[..word.len().min(len_left)];
         // Redis leaves a single quote as it is.
         let escaped = shown.escape_ascii().to_string().replace("\\'", "'");
         write!(line, " \"{escaped}\"").expect("a string takes any text");
-        let Some(left) = len_left.checked_sub(word.len() + 1) else { return line + " \"...\"" };
+        let Some(left) = len_left.checked_sub(word.len() + 1) else { return line + CUT };
         len_left = left;
     }
     line

@@ -78,6 +78,7 @@ pub fn run_script(
             seed: 0,
         },
         run_time: Default::default(),
+        transcript: None,
         script: Arc::new(Script::new(source)),
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new(), Numbering::default)),
         counts: None,

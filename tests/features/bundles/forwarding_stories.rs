@@ -1,8 +1,12 @@
 //! Front ends that contend for a bundle forward their commands to its writer, and each command counts once.
 
+use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::ClientConfig;
+use dkvs_cluster::ServerConfig;
+use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_testkit::network::Link;
 use futures::join;
 use tokio::time::{Instant, sleep};
@@ -17,6 +21,10 @@ const REST: Duration = Duration::from_secs(3);
 
 const POP: &str = "return redis.call('LPOP', 'jobs')";
 
+thread_local! {
+    static FORWARDED_BATCHES: Cell<usize> = const { Cell::new(0) };
+}
+
 struct FrontEnds {
     writer: Redis,
     origin: Redis,
@@ -24,13 +32,12 @@ struct FrontEnds {
     owners: String,
     /// The origin's client.
     origin_at: char,
-    probe_count: usize,
 }
 
 /// Plays a story in which the front end of a server that is no owner has begun to forward. Scripts take
 /// `writer_time` at the writer.
 fn play_forwarding(writer_time: Duration, story: impl AsyncFnOnce(&Stage, FrontEnds)) {
-    play_with(layout(3, "ABCD"), give_inbox, async |stage| {
+    play_with(layout(3, "ABCD"), count_forwarded_batches, async |stage| {
         sleep(LONG).await;
         let client = stage.register_client();
         client.refresh().await.unwrap();
@@ -41,12 +48,22 @@ fn play_forwarding(writer_time: Duration, story: impl AsyncFnOnce(&Stage, FrontE
             origin: open_bundle(stage, other, SCRIPT_TIME).await,
             owners,
             origin_at: other.to_ascii_lowercase(),
-            probe_count: 0,
         };
         sleep(LONG).await;
         front_ends.contend().await;
         story(stage, front_ends).await;
     });
+}
+
+fn count_forwarded_batches(config: &mut ServerConfig) {
+    give_inbox(config);
+    let front_end = config.front_end.take().unwrap();
+    config.front_end = Some(Arc::new(move |ask| {
+        if matches!(ask, FrontEndAsk::Forward(_)) {
+            FORWARDED_BATCHES.set(FORWARDED_BATCHES.get() + 1);
+        }
+        front_end(ask)
+    }));
 }
 
 async fn open_bundle(stage: &Stage, server: char, script_time: Duration) -> Redis {
@@ -70,18 +87,18 @@ impl FrontEnds {
         join!(self.origin.ask("EVAL \"return redis.call('INCR', 'contended')\" 0"), interfere);
     }
 
-    /// Runs a script at the origin. Returns its reply, and whether the writer has learned of the script.
+    /// Runs a script at the origin. Returns its reply, and whether it was forwarded.
     async fn run(&self, script: &str) -> (String, bool) {
         let mut client = select_bundle(self.origin.another()).await;
         let loaded = client.ask(&format!("SCRIPT LOAD \"{script}\"")).await;
         let sha = loaded.trim_start_matches("$40 ");
+        let before = FORWARDED_BATCHES.get();
         let reply = client.ask(&format!("EVALSHA {sha} 0")).await;
-        (reply, self.writer.another().ask(&format!("SCRIPT EXISTS {sha}")).await == "*1 :1")
+        (reply, FORWARDED_BATCHES.get() > before)
     }
 
     async fn is_forwarding(&mut self) -> bool {
-        self.probe_count += 1;
-        self.run(&format!("return {}", self.probe_count)).await.1
+        self.run("return 1").await.1
     }
 
     async fn jobs_left(&self) -> String {

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,6 +52,7 @@ struct StoryMachine {
     step_limits: StepLimits,
     page_memory: Option<PageMemory>,
     connections_max: Option<usize>,
+    listens_on: Option<SocketAddr>,
 }
 
 impl Redis {
@@ -118,6 +120,19 @@ impl Redis {
         Self::in_process(stage, server, StoryMachine::default(), Config { inbox, ..config }).await
     }
 
+    /// With `redis_cluster`, on all interfaces of a process with these servers. The first has the inbox.
+    pub(crate) async fn for_cluster_clients(stage: &Stage, servers: &str) -> Self {
+        let first = servers.chars().next().unwrap();
+        let client = stage.client_at(first.to_ascii_lowercase(), ClientConfig::default());
+        let links = servers.chars().map(|server| (name(server), stage.server(server).local()));
+        client.driver().link_locally(links.collect()).await;
+        let inbox = INBOXES.with_borrow(|inboxes| inboxes[&name(first)].clone());
+        let config =
+            link(stage, first, &client, Config { inbox, is_cluster: true, ..Config::default() }).await;
+        let listens_on = Some(SocketAddr::from(([0; 4], 6_379)));
+        Self::with_config(&client, StoryMachine { listens_on, ..StoryMachine::default() }, config).await
+    }
+
     /// Like [`Self::at`], for a server with this `servers.txt`. It starts even if no server tells it a view.
     pub(crate) async fn with_list(stage: &Stage, server: char, list: Layout) -> Self {
         let client = stage.client_with_list(server.to_ascii_lowercase(), list, ClientConfig::default());
@@ -148,8 +163,8 @@ impl Redis {
             .boxed();
         config.connections_max = machine.connections_max.unwrap_or(config.connections_max);
         let stop = CancellationToken::new();
-        let serving =
-            serve(Arc::new(machine), address(CLIENT), connections, client.clone(), config, stop.clone());
+        let local = machine.listens_on.unwrap_or(address(CLIENT));
+        let serving = serve(Arc::new(machine), local, connections, client.clone(), config, stop.clone());
         Self::connect(FrontEnd { listener, stop, task: spawn_local(serving).abort_handle() })
     }
 

@@ -96,7 +96,7 @@ async fn the_flags_hold_for_all_servers_and_outlast_a_flush_and_restarts() {
         ("CONFIG SET notify-keyspace-events Egx; SET a 1; FLUSHDB; SET b 1; DEL b; DBSIZE", "0"),
         ("KEYS *", "[]"),
         ("RANDOMKEY", "nil"),
-        ("SELECT 17; CONFIG GET notify-keyspace-events", "[notify-keyspace-events, ]"),
+        ("SELECT 17; CONFIG GET notify-keyspace-events", "[notify-keyspace-events, gxE]"),
     ];
     front_end.connect().await.check(&table).await;
     drop(front_end);

@@ -92,8 +92,7 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         (&format!("MULTI; SETRANGE long 0 x; MGET{}; EXEC", " long".repeat(257)), "EXECABORT…"),
         ("GETRANGE long 0 0", "\0"),
         (&format!("MSET b 1 {} 2", "k".repeat(32_769)), "ERR…"),
-        // A majority holds the writes, whatever the client asks for.
-        ("WAIT 2 0", "1"),
+        ("WAIT 2 0", "2"),
     ];
     client.check(&table).await;
     assert_eq!(client.ask("EXISTS b c").await, "0");

@@ -18,7 +18,7 @@ async fn only_an_admin_sees_commands_and_none_has_a_password() {
     for (db, shown) in [
         (0, r#""AUTH" "(redacted)""#),
         (0, r#""HELLO" "2" "AUTH" "(redacted)" "(redacted)""#),
-        (0, r#""SELECT" "3""#),
+        (3, r#""SELECT" "3""#),
         (3, r#""ECHO" "\"\r\n\x1b""#),
     ] {
         let line = monitor.reply().await;

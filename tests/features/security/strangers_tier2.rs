@@ -25,7 +25,7 @@ use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::barrier::{Barrier, CachedGets};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Read, ReadMany, Token};
 use dkvs_proto::message::edit::Edit;
-use dkvs_proto::message::front_end::{BatchId, ForwardedBatch, FrontEndAsk, HeldUpNotice};
+use dkvs_proto::message::front_end::{BatchId, ForwardedBatch, FrontEndAsk, HeldUpNotice, ScriptsAsk};
 use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
@@ -379,7 +379,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Register(RegisterAsk::CountOf(disk)),
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
-    let mut requests = vec![(Role::Write, put(ring, 1)), (Role::Server, propose(Action::Settle))];
+    let mut requests = vec![(Role::Write, put(ring, 1)), (Role::Admin, propose(Action::Settle))];
     requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Publish(Vec::new())))));
     requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Spread(Vec::new())))));
     let Request::Client(ClientRequest::Put(plain)) = put(ring, 2) else { panic!("it is a put") };
@@ -406,6 +406,7 @@ fn requests() -> Vec<(Role, Request)> {
         FrontEndAsk::Abandoned(Vec::new()),
         held_up,
         forward,
+        FrontEndAsk::Scripts { last_flush: 0, ask: ScriptsAsk::Flush },
     ];
     requests
         .extend(between_front_ends.map(|ask| (Role::Admin, Request::Client(ClientRequest::FrontEnd(ask)))));
@@ -449,6 +450,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::FrontEnd(FrontEndAsk::Abandoned(_)) => 75,
             ClientRequest::FrontEnd(FrontEndAsk::HeldUp(_)) => 83,
             ClientRequest::FrontEnd(FrontEndAsk::Forward(_)) => 87,
+            ClientRequest::FrontEnd(FrontEndAsk::Scripts { .. }) => 91,
             ClientRequest::FrontEnd(_) => 40,
             ClientRequest::ScopedPut(..) => 45,
             ClientRequest::ScopedGet(..) => 46,
@@ -573,7 +575,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=90), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=91), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -42,6 +42,7 @@ async fn commands_reach_only_the_databases_of_the_limit() {
         ("EVAL \"return redis.call('get', 'k')\" 0", "own"),
         ("DKVS.GET k", REFUSED),
         ("SCRIPT FLUSH", REFUSED),
+        ("SCRIPT EXISTS unknown", "[0]"),
         ("FLUSHALL", "NOPERM…"),
         ("CONFIG SET notify-keyspace-events KEA", "NOPERM…"),
         ("SLOWLOG GET", "NOPERM…"),

@@ -36,7 +36,7 @@ pub(super) fn of_server(source: &Source) -> Vec<String> {
     {
         let flags = String::from_iter(events.chars().filter(|flag| flag.is_ascii_graphic() && *flag != 'm'));
         caveats.push(format!(
-            "an import copies no settings. For keyspace notifications, select the database, and send \
+            "an import copies no settings. For keyspace notifications, send \
              CONFIG SET notify-keyspace-events {flags}"
         ));
     }

@@ -46,7 +46,8 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | FrontEndAsk::KillScript(_)
             | FrontEndAsk::Abandoned(_)
             | FrontEndAsk::HeldUp(_)
-            | FrontEndAsk::Forward(_),
+            | FrontEndAsk::Forward(_)
+            | FrontEndAsk::Scripts { .. },
         )) => Role::Admin,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
         // Only front ends send barriers, and front ends have the admin role.
@@ -62,7 +63,8 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
                 | Action::ReserveStored { .. }
                 | Action::ReserveLong { .. }
                 | Action::Release(_) => Role::Write,
-                Action::Settle => Role::Server,
+                // Front ends ask for it, when `WAIT` finds an owner behind.
+                Action::Settle => Role::Admin,
             };
             propose.orders.iter().map(needed).max().unwrap_or(Role::Read)
         }

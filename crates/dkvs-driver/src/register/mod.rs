@@ -6,6 +6,7 @@
 
 pub mod cached;
 mod early;
+pub mod holders;
 pub mod id;
 pub mod message;
 pub mod page_memory;

@@ -1,5 +1,6 @@
 //! What the Redis front ends of different servers ask each other: pub/sub, their addresses for Sentinel clients,
-//! their long steps, the databases in which departed clients have left writes behind, and forwarded transactions.
+//! their long steps and scripts, the databases in which departed clients have left writes behind, and forwarded
+//! transactions.
 //!
 //! A server only passes these requests to the front end of its process. They do not depend on the ring.
 
@@ -43,6 +44,13 @@ pub enum FrontEndAsk {
     Forward(Box<ForwardedBatch>),
     /// A request about pub/sub. Needs protocol 20.
     Channels(ChannelAsk),
+    /// Shares the cache of scripts. Needs protocol 20.
+    Scripts {
+        /// The caller's [last flush](KnownScripts::last_flush).
+        last_flush: u64,
+        /// What the caller wants.
+        ask: ScriptsAsk,
+    },
 }
 
 impl FrontEndAsk {
@@ -92,6 +100,31 @@ pub enum FrontEndAnswer {
     Forwarded(ForwardOutcome),
     /// The answer to [`ChannelAsk::Standing`].
     Standing(Standing),
+    /// The answer to [`FrontEndAsk::Scripts`].
+    Scripts(KnownScripts),
+}
+
+/// A request about the cache of scripts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScriptsAsk {
+    /// Only tells the last flush.
+    Flush,
+    /// Adds the script with this source, unless the caller has missed a flush.
+    Keep(#[serde(with = "wire::bytes")] Bytes),
+    /// Asks for the script with this SHA-1, in hex digits.
+    Find(#[serde(with = "wire::bytes")] Bytes),
+    /// Asks for the next scripts after this SHA-1, in the order of their hashes. An answer without any ends the list.
+    ListAfter(#[serde(with = "wire::bytes")] Bytes),
+}
+
+/// Some of a front end's scripts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownScripts {
+    /// The number of the last `SCRIPT FLUSH` that the front end knows of, or 0. A later flush has a higher one.
+    pub last_flush: u64,
+    /// The sources that were asked for.
+    #[serde(with = "wire::keys")]
+    pub sources: Vec<Bytes>,
 }
 
 /// Transactions that one front end asks another to run.

@@ -89,7 +89,9 @@ fn start_operations<R: AsRef<[OperationReply]> + Send + 'static, H: Send + 'stat
 fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
     let is_read = plan.is_read();
     if !is_read && keyspace != Keyspace::Quorum {
-        caller.note_register_change();
+        for operation in &plan.operations {
+            caller.note_register_change(keyspace.db(), &operation.key);
+        }
     }
     if plan.operations.len() > 1 {
         return if is_read {

@@ -9,7 +9,7 @@ use dkvs_transaction::jobs::Procedure;
 use serde::{Deserialize, Serialize};
 
 use super::call::Call;
-use super::handlers::scripting::load_script;
+use super::handlers::scripting::cache_script;
 use super::spec::CallContext;
 use crate::front_end::FrontEnd;
 use crate::scripts::{Invocation, ScriptCall};
@@ -29,7 +29,7 @@ impl ForwardedProcedure<'_> {
 /// Runs another front end's transactions.
 pub(crate) async fn run_forwarded(front_end: Arc<FrontEnd>, batch: Box<ForwardedBatch>) -> ForwardOutcome {
     for source in &batch.scripts {
-        if load_script(&front_end, source).await.is_err() {
+        if cache_script(&front_end, source).await.is_err() {
             return ForwardOutcome::Refused;
         }
     }
@@ -40,7 +40,7 @@ fn decode(front_end: &FrontEnd, bytes: &[u8]) -> Option<Arc<dyn Procedure>> {
     Some(match codec::decode(bytes).ok()? {
         ForwardedProcedure::Call(words, context) => Arc::new(Call::of_words(words, context)?),
         ForwardedProcedure::Script { sha, call } => {
-            Arc::new(Invocation::new(front_end, front_end.scripts.get(sha.as_bytes())?, call))
+            Arc::new(Invocation::new(front_end, front_end.scripts.cache.get(sha.as_bytes())?, call))
         }
     })
 }

@@ -67,7 +67,9 @@ impl RegisterJob {
     /// are published when the connection takes the reply, and so in pipeline order.
     pub(crate) fn enqueue(self, caller: &Caller) -> Running {
         let Self { register, job, finish } = self;
-        caller.note_register_change();
+        if job.may_write() {
+            caller.note_register_change(register.db, &register.key);
+        }
         let front_end = caller.front_end.clone();
         let team = caller.team();
         let tracked = caller.tracked.clone().map(TrackedCommand::boxed);

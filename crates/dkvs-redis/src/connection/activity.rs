@@ -14,6 +14,7 @@ use dkvs_metrics::Outcome;
 use dkvs_metrics::busy_keys::KeyUse;
 use dkvs_proto::message::activity::{KeySpace, SlowCommand};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Procedure;
 use dkvs_transaction::machine::time;
 use tokio::time::Instant;
@@ -21,6 +22,8 @@ use tokio::time::Instant;
 use super::Connection;
 use crate::commands::hits::key_lookups;
 use crate::commands::spec::{Answer, Execution, Spec};
+use crate::monitors::Ended;
+use crate::scripts::Invocation;
 use crate::slow_log::ranking::{Blame, Candidate};
 use crate::slow_log::words;
 
@@ -89,6 +92,30 @@ impl Connection {
         }
     }
 
+    /// Tells the [monitors](crate::monitors) of a command that has ended.
+    pub(super) fn show(&self, spec: &Spec, words: &[Bytes], failure: Option<&Failure>) {
+        self.show_with(spec, words, failure, None);
+    }
+
+    /// Like [`show`](Self::show), for a command that may be a script.
+    pub(super) fn show_with(
+        &self,
+        spec: &Spec,
+        words: &[Bytes],
+        failure: Option<&Failure>,
+        script: Option<&Invocation>,
+    ) {
+        let monitors = &self.session.front_end().monitors;
+        if monitors.has_any() {
+            let transcript = script.and_then(|script| script.transcript.as_deref());
+            monitors.show(
+                &self.session.client,
+                self.session.caller.db,
+                Ended { spec, words, failure, transcript },
+            );
+        }
+    }
+
     /// Adds a command to the slow log if it took long enough.
     pub(super) fn log_if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration) {
         self.blame_if_slow(spec, arguments, took, Blame::Unknown);
@@ -123,7 +150,7 @@ impl Connection {
         let script = match spec.name {
             "eval" | "eval_ro" => Some(words::title(&arguments[1])),
             "evalsha" | "evalsha_ro" => {
-                front_end.scripts.get(&arguments[1]).map(|script| words::title(script.source()))
+                front_end.scripts.cache.get(&arguments[1]).map(|script| words::title(script.source()))
             }
             _ => None,
         };

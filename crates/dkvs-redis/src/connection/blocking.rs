@@ -65,10 +65,13 @@ impl Connection {
             Err(failure) => return Box::pin(self.answer_to(spec.name, Err(failure))).await,
         };
         let ticket = self.session.front_end().blocked.ticket();
-        if spec.may_write(&arguments) {
-            self.session.caller.note_register_change();
+        if spec.reads_streams && spec.may_write(&arguments) {
+            for key in blocking.command.keys() {
+                self.session.caller.note_register_change(blocking.keyspace.db(), key);
+            }
         }
         let mut tried = Box::pin(self.try_once(&mut blocking, None)).await?;
+        self.show(spec, &arguments, tried.as_ref().err());
         // The time spent blocked does not count as latency.
         let took = begun.elapsed();
         let slow = self.if_slow(spec, &arguments, took);
@@ -117,6 +120,9 @@ impl Connection {
                 };
                 let popping = Popped::take_first(&front_end.registers, keyspace, pop, claims, tracked);
                 let popped = self.unless_closed(popping).await?;
+                if let Ok(Some(popped)) = &popped {
+                    self.session.caller.note_register_change(popped.name.db, &popped.name.key);
+                }
                 Ok(popped.map(|popped| popped.filter(ends).map(Box::new).map(Found::Elements)))
             }
             BlockingCommand::Read(read) => {

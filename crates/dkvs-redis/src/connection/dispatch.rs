@@ -64,12 +64,6 @@ impl Connection {
             return self.reject(Some(spec), failure).await;
         }
         self.session.client.about().command = spec.name;
-        self.session.front_end().monitors.show(
-            &self.session.client,
-            self.session.caller.db,
-            spec,
-            &arguments,
-        );
         self.count_keys(spec, &arguments);
         // No reply can reach the client, so a read is skipped. Its writes still run.
         if self.presence.is_unreachable() && self.queue.is_none() && spec.is_read() {
@@ -248,6 +242,7 @@ impl Connection {
                 if spec.name == "select" && answer.is_ok() {
                     self.begin_use(self.session.caller.db);
                 }
+                self.show(spec, &arguments, answer.as_ref().err());
                 self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer_to(spec.name, answer).await
             }
@@ -255,6 +250,7 @@ impl Connection {
                 self.flush_pipeline().await?;
                 let begun = Instant::now();
                 let answer = run(&COMMANDS, &arguments);
+                self.show(spec, &arguments, answer.as_ref().err());
                 self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer(answer).await
             }
@@ -278,6 +274,7 @@ impl Connection {
                 self.flush_pipeline().await?;
                 let begun = Instant::now();
                 let answer = Box::pin(self.watch(&arguments[1..])).await;
+                self.show(spec, &arguments, answer.as_ref().err());
                 self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer_to(spec.name, answer).await
             }
@@ -287,6 +284,7 @@ impl Connection {
                 }
                 let begun = Instant::now();
                 Box::pin(self.exec()).await?;
+                self.show(spec, &arguments, None);
                 // The slow log records only the queued commands, not `EXEC` itself.
                 self.session.front_end().command_stats.count(spec.name, begun.elapsed());
                 self.session.caller.is_in_exec = false;
@@ -298,6 +296,7 @@ impl Connection {
     /// Answers a command that takes no time.
     async fn acknowledge(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<(), End> {
         self.answer(Ok(Reply::OK)).await?;
+        self.show(spec, arguments, None);
         self.log_if_slow(spec, arguments, Duration::ZERO);
         Ok(())
     }
@@ -394,6 +393,8 @@ impl Connection {
             Err(failure) => {
                 let took = self.stopwatch.lap(begun, Instant::now());
                 self.log_if_slow(spec, &arguments, took);
+                self.flush_pipeline().await?;
+                self.show(spec, &arguments, Some(&failure));
                 return self.answer_to(spec.name, Err(failure)).await;
             }
         };

@@ -126,6 +126,7 @@ impl Connection {
             blame = Blame::Cause;
         }
         self.blame_if_slow(spec, &trace.arguments, took, blame);
+        self.show_with(spec, &trace.arguments, answer.as_ref().err(), trace.script.as_deref());
         self.has_written |= answer.is_ok() && spec.may_write(&trace.arguments);
         self.count(spec, &trace.arguments, &answer, now - begun);
         if self.may_track() {
@@ -153,6 +154,7 @@ impl Connection {
         {
             let took = self.stopwatch.lap(begun, now);
             self.log_if_slow(spec, &read.held.arguments, took);
+            self.show(spec, &read.held.arguments, read.done.0.as_ref().err());
             self.count(spec, &read.held.arguments, &read.done.0, now - begun);
             if let Some(version) = version {
                 let reply = self.reply_for(read.done.0);

@@ -27,6 +27,7 @@ impl Connection {
         });
         self.session.front_end().peers.announce(self.session.client.id).await;
         self.log_if_slow(spec, arguments, begun.elapsed());
+        self.show(spec, arguments, subscribed.as_ref().err());
         if let Err(failure) = subscribed {
             return self.answer(Err(failure)).await;
         }
@@ -66,6 +67,7 @@ impl Connection {
         }
         self.session.subscriber.take_if(|subscriber| subscriber.is_empty());
         self.advance_reply_mode();
+        self.show(spec, arguments, None);
         self.log_if_slow(spec, arguments, begun.elapsed());
         Ok(())
     }

@@ -10,6 +10,7 @@
 //! Commands without a key, such as `PUBLISH`, run after the step. A command that exceeds a [limit](Failure::is_limit)
 //! of DKVS discards the whole transaction.
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +53,8 @@ const SEVERAL_DATABASES: Failure = Failure::of(
 
 /// How `EXEC` runs a queued command.
 enum ExecPart {
-    /// The command works on one register.
-    Job(RegisterJob),
+    /// The command works on one register. It may be a script.
+    Job(RegisterJob, Option<Arc<Invocation>>),
     /// The command is one operation on this quorum key.
     Quorum(Bytes, Command, Finish),
     /// The command's arguments are invalid.
@@ -80,7 +81,7 @@ enum ReplySource {
 
 impl ExecPart {
     fn name(&self) -> Option<&RegisterName> {
-        if let Self::Job(job) = self { Some(&job.register) } else { None }
+        if let Self::Job(job, _) = self { Some(&job.register) } else { None }
     }
 }
 
@@ -115,7 +116,7 @@ async fn take_jobs(parts: Vec<(ExecPart, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
     let mut sources = Vec::with_capacity(parts.len());
     for (part, queued) in parts {
         let source = match part {
-            ExecPart::Job(RegisterJob { job, finish, .. }) => {
+            ExecPart::Job(RegisterJob { job, finish, .. }, _) => {
                 jobs.push(job);
                 ReplySource::Job(finish)
             }
@@ -132,14 +133,12 @@ async fn take_jobs(parts: Vec<(ExecPart, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
     (jobs, sources)
 }
 
-/// The Lua scripts of a step, with their indexes in it.
-fn scripts_in(parts: &[(ExecPart, Queued)]) -> Vec<(usize, Arc<dyn Procedure>)> {
-    let mut scripts = Vec::new();
-    for (index, (part, queued)) in parts.iter().enumerate() {
-        if let ExecPart::Job(RegisterJob { job: Job::Procedure(script), .. }) = part
-            && matches!(queued.spec.run, Execution::Script)
-        {
-            scripts.push((index, script.clone()));
+/// The Lua scripts of a step, by their indexes in it.
+fn scripts_in(parts: &[(ExecPart, Queued)]) -> BTreeMap<usize, Arc<Invocation>> {
+    let mut scripts = BTreeMap::new();
+    for (index, (part, _)) in parts.iter().enumerate() {
+        if let ExecPart::Job(_, Some(script)) = part {
+            scripts.insert(index, script.clone());
         }
     }
     scripts
@@ -234,7 +233,7 @@ impl Connection {
             counting.extend(invocation.counts.is_some().then(|| invocation.clone()));
             let keyspace = self.keyspace(*db).await.ok();
             return match keyspace.and_then(|keyspace| RegisterJob::of_script(keyspace, &invocation)) {
-                Some(job) => ExecPart::Job(job),
+                Some(job) => ExecPart::Job(job, Some(invocation)),
                 None if invocation.has_keys() => ExecPart::Alone,
                 None => ExecPart::Keyless,
             };
@@ -248,7 +247,7 @@ impl Connection {
             Err(_) => return ExecPart::Alone,
         };
         match RegisterJob::of_command(&self.session, *db, keyspace, spec, arguments) {
-            Ok(Some(job)) => ExecPart::Job(job),
+            Ok(Some(job)) => ExecPart::Job(job, None),
             Ok(None) => ExecPart::Alone,
             // A blocking pop on several registers cannot be one job, but is still valid: it tries them one after the
             // other.
@@ -312,6 +311,8 @@ impl Connection {
         for (index, (part, queued)) in parts.into_iter().enumerate() {
             pace_commands(index).await;
             if let ExecPart::Wrong(failure) = part {
+                self.flush_pipeline().await?;
+                self.show(queued.spec, &queued.arguments, Some(&failure));
                 let answer = Err(failure);
                 self.count_answer(queued.spec, &queued.arguments, &answer, Duration::ZERO);
                 self.answer_to(queued.spec.name, answer).await?;
@@ -330,7 +331,9 @@ impl Connection {
     ) -> Result<Charged<Option<Vec<Done>>>, Failure> {
         match target {
             Target::Register(name, watched) => {
-                self.session.caller.note_register_change();
+                if jobs.iter().any(Job::may_write) {
+                    self.session.caller.note_register_change(name.db, &name.key);
+                }
                 let transactions = self.session.front_end().registers.transactions.clone();
                 let tracked = self.session.caller.tracked.clone().map(TrackedCommand::boxed);
                 self.attend(transactions.transact(name, jobs, watched, tracked)).await
@@ -385,8 +388,8 @@ impl Connection {
         let took = begun.elapsed();
         // One command represents the step in the ranking of the slowest commands.
         let results = if let Ok((Some(results), _)) = &transacted { &results[..] } else { &[] };
-        let (ranked, blame) = match scripts.into_iter().max_by_key(|(_, script)| script.run_time()) {
-            Some((index, script)) if self.blame_script(&*script) == Blame::Cause => (index, Blame::Cause),
+        let (ranked, blame) = match scripts.iter().max_by_key(|(_, script)| script.run_time()) {
+            Some((index, script)) if self.blame_script(&**script) == Blame::Cause => (*index, Blame::Cause),
             Some(_) | None => largest_job(&parts, results),
         };
         let blame_at = |index| if index == ranked { blame } else { Blame::Companion };
@@ -395,6 +398,13 @@ impl Connection {
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
             Err(failure) => {
                 front_end.note_failure("exec", &failure);
+                if failure.kind() == FailureKind::Unknown {
+                    for (_, queued) in
+                        parts.iter().filter(|(source, _)| matches!(source, ReplySource::Job(_)))
+                    {
+                        self.show(queued.spec, &queued.arguments, Some(&failure));
+                    }
+                }
                 let answer = Err(if failure.is_limit() { failure.aborting() } else { failure });
                 for (index, (_, queued)) in parts.into_iter().enumerate() {
                     self.count_answer(queued.spec, &queued.arguments, &answer, begun.elapsed());
@@ -414,12 +424,17 @@ impl Connection {
                     self.flush_pipeline().await?;
                     reply_of(&front_end, team, results.next().expect("each job has a result"), finish).await
                 }
-                ReplySource::Wrong(failure) => Err(failure),
+                ReplySource::Wrong(failure) => {
+                    self.flush_pipeline().await?;
+                    Err(failure)
+                }
                 ReplySource::RunAfterwards => {
                     self.execute_queued(queued).await?;
                     continue;
                 }
             };
+            let script = scripts.get(&index).map(Arc::as_ref);
+            self.show_with(queued.spec, &queued.arguments, answer.as_ref().err(), script);
             self.count_answer(queued.spec, &queued.arguments, &answer, begun.elapsed());
             self.blame_if_slow(queued.spec, &queued.arguments, took, blame_at(index));
             self.answer_to(queued.spec.name, answer).await?;

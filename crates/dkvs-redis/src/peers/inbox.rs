@@ -121,6 +121,9 @@ impl Inbox {
                     run_forwarded(front_end.clone(), batch).map(FrontEndAnswer::Forwarded).boxed(),
                 );
             }
+            FrontEndAsk::Scripts { last_flush, ask } => {
+                FrontEndAnswer::Scripts(front_end.scripts.answer(last_flush, ask))
+            }
             FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(front_end.activity())),
             FrontEndAsk::LongSteps => FrontEndAnswer::LongSteps(long_steps.reports()),
             FrontEndAsk::KillScript(id) => FrontEndAnswer::Killed(long_steps.kill(id)),

@@ -421,6 +421,13 @@ impl Peers {
         self.follow_ring().iter().map(|outbox| outbox.peer()).collect()
     }
 
+    /// The other servers that are up, those of this datacenter first.
+    pub(crate) fn servers_up(self: &Arc<Self>) -> Vec<ServerName> {
+        let by_distance = self.by_distance();
+        let all = by_distance.near.iter().chain(by_distance.far.values().flatten());
+        all.filter(|outbox| outbox.peer().is_up()).map(|outbox| outbox.server.clone()).collect()
+    }
+
     /// Where clients reach the front end of another server.
     pub(crate) fn address_of(&self, server: &ServerName) -> Option<Address> {
         lock(&self.outboxes).by_name.get(server)?.0.peer().address
@@ -436,7 +443,8 @@ impl Peers {
         let own = self.cluster.driver().own_servers();
         let outboxes = lock(&self.outboxes);
         let mut unprobed = None;
-        for server in servers.take_while(|server| !own.contains(server)) {
+        // The others reach this front end only through the first server of its process, so only that one counts.
+        for server in servers.take_while(|server| own.first() != Some(server)) {
             let Some((outbox, _)) = outboxes.by_name.get(server) else { continue };
             if outbox.peer().takes_clients() {
                 return Some(server.clone());

@@ -11,7 +11,7 @@ use dkvs_transaction::machine;
 
 use super::counts::{Counts, learn_missed};
 use super::{Invocation, Keyless, ScriptCall};
-use crate::commands::handlers::scripting::{load_script, split_eval};
+use crate::commands::handlers::scripting::{cache_script, split_eval};
 use crate::commands::job::{RegisterJob, finish_script};
 use crate::commands::spec::{Answer, Running, Spec};
 use crate::session::{Caller, Session};
@@ -30,9 +30,14 @@ pub(crate) async fn parse_eval(
         return Err(NO_SCRIPT);
     }
     let (keys, rest) = split_eval(arguments)?;
-    let script = match is_by_sha {
-        true => front_end.scripts.get(&arguments[1]).ok_or(NO_SCRIPT)?,
-        false => load_script(front_end, &arguments[1]).await?,
+    let script = if is_by_sha {
+        front_end.scripts.find(&arguments[1]).await.ok_or(NO_SCRIPT)?
+    } else {
+        let (script, is_new) = cache_script(front_end, &arguments[1]).await?;
+        if is_new {
+            Box::pin(front_end.scripts.share(&script)).await;
+        }
+        script
     };
     let is_read_only = spec.name.ends_with("_ro");
     if is_read_only && script.declares_writes() {
@@ -51,7 +56,8 @@ pub(crate) async fn parse_eval(
     };
     let needs_counts = script.may_read_count(&call.arguments) && !front_end.peers.follow_ring().is_empty();
     let counts = needs_counts.then(Counts::default);
-    Ok(Arc::new(Invocation { counts, ..Invocation::new(front_end, script, call) }))
+    let transcript = front_end.monitors.transcript();
+    Ok(Arc::new(Invocation { counts, transcript, ..Invocation::new(front_end, script, call) }))
 }
 
 impl RegisterJob {

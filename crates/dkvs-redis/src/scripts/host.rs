@@ -127,6 +127,9 @@ impl<'a, 'p> Host<'a, 'p> {
             Ok(spec) => {
                 let answer = self.dispatch(spec, words)?;
                 self.counted.add(spec.name, key_lookups(spec, words, &answer));
+                if let Some(transcript) = &self.invocation.transcript {
+                    transcript.add(spec, words, answer.as_ref().err());
+                }
                 answer
             }
             Err(failure) => Err(failure),

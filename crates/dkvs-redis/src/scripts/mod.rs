@@ -18,6 +18,8 @@ mod reach;
 
 pub(crate) mod counts;
 
+pub(crate) mod shared;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -44,6 +46,7 @@ use self::reach::{Abort, Reach};
 use crate::commands::forwarding::ForwardedProcedure;
 use crate::front_end::FrontEnd;
 use crate::lock;
+use crate::monitors::Transcript;
 use crate::pubsub::Subscriptions;
 use crate::session::{Allowed, FlushRight};
 
@@ -56,6 +59,8 @@ pub(crate) struct Invocation {
     pub(crate) counts: Option<Counts>,
     /// The time of all its attempts so far.
     pub(crate) run_time: Mutex<Duration>,
+    /// Present if a client monitors the front end of the script's caller.
+    pub(crate) transcript: Option<Box<Transcript>>,
 }
 
 /// The arguments of an `EVAL`, and what it needs of its caller.
@@ -91,6 +96,7 @@ impl Invocation {
             subscriptions: front_end.subscriptions.clone(),
             counts: None,
             run_time: Mutex::default(),
+            transcript: None,
         }
     }
 
@@ -122,6 +128,9 @@ impl Invocation {
     }
 
     fn run_within(&self, reach: Reach<'_>, copy: &mut WorkingCopy<'_>) -> Result<Returned, Abort> {
+        if let Some(transcript) = &self.transcript {
+            transcript.begin_attempt();
+        }
         let mut host = Host::new(self, reach, copy);
         let run = |sandbox: &mut Sandbox| {
             sandbox.run(&self.script, &self.call.keys, &self.call.arguments, self.call.version, &mut host)
@@ -129,7 +138,11 @@ impl Invocation {
         let begun = Instant::now();
         let ran = Sandbox::of_this_thread(run);
         self.add_run_time(begun.elapsed());
-        host.conclude(ran)
+        let returned = host.conclude(ran)?;
+        if let Some(transcript) = &self.transcript {
+            transcript.end_attempt(&returned.answer);
+        }
+        Ok(returned)
     }
 }
 
@@ -151,8 +164,8 @@ impl Procedure for Invocation {
     }
 
     fn encode(&self) -> Option<Bytes> {
-        // The counts stay at this front end.
-        if self.counts.is_some() {
+        // The counts stay at this front end, and another one would not return the script's commands.
+        if self.counts.is_some() || self.transcript.is_some() {
             return None;
         }
         Some(ForwardedProcedure::Script { sha: self.script.sha(), call: self.call.clone() }.encode())

@@ -37,7 +37,6 @@ impl Allowed {
                 // A wrong number gets the command's own error.
                 databases::parse(&arguments[1]).map_or(Ok(()), |db| self.check_number(db))
             }
-            Execution::Session(_) if spec.name == "script|flush" => Err(self.beyond(spec)),
             // A pattern may match any channel, so its messages are filtered when they are delivered.
             Execution::Subscribe(TopicKind::Pattern)
             | Execution::Unsubscribe(_)
@@ -58,7 +57,7 @@ impl Allowed {
             "pubsub|numsub" | "pubsub|shardnumsub" => self.check_channels(&arguments[2..]),
             // These leave out the other databases and teams by themselves.
             "info" | "script|kill" | "pubsub|channels" | "pubsub|shardchannels" | "pubsub|numpat" => Ok(()),
-            "wait" | "script|load" => Ok(()),
+            "wait" | "script|exists" | "script|load" => Ok(()),
             _ => Err(self.beyond(spec)),
         }
     }

@@ -191,8 +191,9 @@ impl Caller {
         }
     }
 
-    pub(crate) fn note_register_change(&self) {
-        self.recent_writes().has_registers = true;
+    /// Notes for `WAIT` that a key of the registers or the bundle that is stored as `db` may change.
+    pub(crate) fn note_register_change(&self, db: u8, key: &[u8]) {
+        self.recent_writes().registers.add(db, key);
     }
 
     pub(crate) fn recent_writes(&self) -> MutexGuard<'_, RecentWrites> {

@@ -13,7 +13,6 @@ use dkvs_transaction::jobs::Watched;
 
 pub(crate) use self::allowed::Allowed;
 pub(crate) use self::caller::{Caller, FlushRight};
-pub(crate) use self::recent_writes::RecentWrites;
 pub(crate) use self::tracker::{Tracker, TrackingMode};
 use crate::clients::Client;
 use crate::front_end::FrontEnd;

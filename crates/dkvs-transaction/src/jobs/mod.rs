@@ -327,13 +327,7 @@ impl Transaction {
     }
 
     pub(crate) fn may_write(&self) -> bool {
-        self.jobs.iter().any(|job| match job {
-            Job::Command { command, .. } => command.class() != Class::Read,
-            Job::Procedure(procedure) => !procedure.is_read_only(),
-            Job::Watch { .. } | Job::Pop(..) | Job::ReadStreams { .. } | Job::Flush | Job::Purge { .. } => {
-                true
-            }
-        })
+        self.jobs.iter().any(Job::may_write)
     }
 
     /// The SHA-1 of its first script.
@@ -390,6 +384,19 @@ impl Transaction {
 }
 
 impl Job {
+    /// Whether the job may change its register.
+    pub fn may_write(&self) -> bool {
+        match self {
+            Self::Command { command, .. } => command.class() != Class::Read,
+            Self::Procedure(procedure) => !procedure.is_read_only(),
+            Self::Watch { .. }
+            | Self::Pop(..)
+            | Self::ReadStreams { .. }
+            | Self::Flush
+            | Self::Purge { .. } => true,
+        }
+    }
+
     /// The length of the value that it may store.
     pub(crate) fn carried_len(&self) -> usize {
         match self {

@@ -2,7 +2,9 @@
 
 use dkvs_proto::message::channels::{ChannelAsk, Gap, Post, Standing, Team};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic, TopicKind};
+use dkvs_proto::message::front_end::{
+    FrontEndAnswer, FrontEndAsk, KnownScripts, Published, ScriptsAsk, Topic, TopicKind,
+};
 use dkvs_proto::message::{Answer, Request};
 
 use super::Golden;
@@ -17,6 +19,8 @@ pub(super) fn messages() -> Vec<Golden> {
     let post = Post::Message(team, message.clone());
     let gap = Post::Gap(Gap { team, channel: topic(TopicKind::Shard), is_prefix: true, age_ms: 7 });
     let standing = Standing { age_ms: 7, has_gaps: true };
+    let scripts = |ask| FrontEndAsk::Scripts { last_flush: 7, ask };
+    let known = KnownScripts { last_flush: 7, sources: vec!["a".into()] };
     vec![
         channels("front_end_ask/deliver", ChannelAsk::Deliver(vec![post])),
         channels("front_end_ask/spread_posts", ChannelAsk::Spread(vec![gap])),
@@ -35,9 +39,14 @@ pub(super) fn messages() -> Vec<Golden> {
         asks("front_end_ask/topics", FrontEndAsk::Topics(topic(TopicKind::Pattern))),
         asks("front_end_ask/interest", FrontEndAsk::Interest("kv1:1234".into())),
         asks("front_end_ask/subscribed", FrontEndAsk::Subscribed("kv1:1234".into())),
+        asks("front_end_ask/scripts_flush", scripts(ScriptsAsk::Flush)),
+        asks("front_end_ask/scripts_keep", scripts(ScriptsAsk::Keep("a".into()))),
+        asks("front_end_ask/scripts_find", scripts(ScriptsAsk::Find("a".into()))),
+        asks("front_end_ask/scripts_list_after", scripts(ScriptsAsk::ListAfter("a".into()))),
         answers("front_end_answer/absent", FrontEndAnswer::Absent),
         answers("front_end_answer/address", FrontEndAnswer::Address { host: "a".into(), port: 6_379 }),
         answers("front_end_answer/counts", FrontEndAnswer::Counts(vec![0, 300])),
         answers("front_end_answer/topics", FrontEndAnswer::Topics(vec![topic(TopicKind::Channel)])),
+        answers("front_end_answer/scripts", FrontEndAnswer::Scripts(known)),
     ]
 }

@@ -185,6 +185,8 @@ impl Registers {
             self.metrics.registers.store(keys, Ordering::Relaxed);
             self.metrics.tombstones.store(tombstones, Ordering::Relaxed);
             let mut bundles = self.bundle_sizes().await;
+            // Even an unused bundle stores the flags of keyspace notifications.
+            bundles.retain(|bundle| bundle.keys > 0);
             for bundle in &mut bundles {
                 bundle.db = self.numbering().number_of_stored(bundle.db);
             }

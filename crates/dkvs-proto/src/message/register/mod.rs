@@ -124,7 +124,7 @@ pub enum Action {
     },
     /// End a transaction that changes nothing.
     Release(OpId),
-    /// Have all owners accept the newest state again. Only servers ask for this.
+    /// Have all owners accept the newest state again. Only servers and their front ends ask for this.
     Settle,
     /// End a transaction: a `Change` with the condition `Unchanged`, whose expiry the client has computed.
     Commit {

@@ -15,6 +15,7 @@ use dkvs_transaction::failure::Failure;
 
 use crate::address::Address;
 use crate::commands::spec::Answer;
+use crate::front_end::FrontEnd;
 use crate::peers::Peer;
 use crate::session::Session;
 
@@ -34,6 +35,7 @@ pub(crate) fn slots(session: &mut Session, _: &[Bytes]) -> Answer {
 /// `CLUSTER SHARDS`
 pub(crate) fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
     let port_name = if session.front_end().config.tls.is_some() { "tls-port" } else { "port" };
+    let offset = replication_offset(session.front_end());
     let map = |fields: Vec<(&str, Reply)>| {
         Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
     };
@@ -44,7 +46,7 @@ pub(crate) fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
             ("ip", Reply::text(&node.host)),
             ("endpoint", Reply::text(&node.host)),
             ("role", Reply::text(if index == 0 { "master" } else { "replica" })),
-            ("replication-offset", Reply::Integer(0)),
+            ("replication-offset", Reply::Integer(offset)),
             ("health", Reply::text("online")),
         ])
     };
@@ -55,9 +57,10 @@ pub(crate) fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
 /// `CLUSTER NODES`
 pub(crate) fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
     let nodes = all_nodes(session)?;
+    let own = own_node(session);
     let mut text = String::new();
     for (index, node @ Address { host, port }) in nodes.iter().enumerate() {
-        let myself = if *node == session.client.announced { "myself," } else { "" };
+        let myself = if *node == own { "myself," } else { "" };
         let role = if index == 0 {
             format!("master - 0 0 1 connected 0-{LAST_SLOT}")
         } else {
@@ -85,7 +88,7 @@ pub(crate) fn keyslot(session: &mut Session, arguments: &[Bytes]) -> Answer {
 
 /// `CLUSTER MYID`
 pub(crate) fn myid(session: &mut Session, _: &[Bytes]) -> Answer {
-    check_enabled(session).map(|()| Reply::text(session.client.announced.id()))
+    check_enabled(session).map(|()| Reply::text(own_node(session).id()))
 }
 
 /// `READONLY`
@@ -93,12 +96,32 @@ pub(crate) fn read_only(session: &mut Session, _: &[Bytes]) -> Answer {
     check_enabled(session).map(|()| Reply::OK)
 }
 
+/// The same at every node, because each reads the newest data. Cluster clients take 0 for a replica without data.
+pub(super) fn replication_offset(front_end: &FrontEnd) -> i64 {
+    front_end.config.is_cluster.into()
+}
+
 fn check_enabled(session: &Session) -> Result<(), Failure> {
     let disabled = Failure::fixed("ERR This instance has cluster support disabled");
     if session.front_end().config.is_cluster { Ok(()) } else { Err(disabled) }
 }
 
-/// The front ends that take clients, the master first.
+/// This front end, as the others list it. A lone one takes the address that the client has reached, because the name of
+/// its server may mean nothing to clients.
+fn own_node(session: &Session) -> Address {
+    let front_end = session.front_end();
+    let listens_everywhere = front_end.address.get().is_some_and(|address| address.host.is_empty());
+    let mut node = session.client.announced.clone();
+    if listens_everywhere
+        && !front_end.peers.all().is_empty()
+        && let Some(server) = front_end.cluster.driver().own_servers().first()
+    {
+        node.host = server.host().to_string();
+    }
+    node
+}
+
+/// The front ends that take clients, the master first. All front ends give them the same order.
 fn all_nodes(session: &Session) -> Result<Vec<Address>, Failure> {
     check_enabled(session)?;
     let front_end = session.front_end();
@@ -106,11 +129,12 @@ fn all_nodes(session: &Session) -> Result<Vec<Address>, Failure> {
     let db =
         if let Some(Keyspace::Bundle(db)) = front_end.databases.keyspace(0) { db } else { BUNDLES.start };
     let writer = front_end.registers.transactions.other_writer(db);
-    let master = writer.and_then(|writer| front_end.peers.address_of(&writer));
+    let own = own_node(session);
+    let master = writer.and_then(|writer| front_end.peers.address_of(&writer)).unwrap_or_else(|| own.clone());
     let others =
         front_end.peers.all().into_iter().filter(Peer::takes_clients).filter_map(|peer| peer.address);
-    let mut nodes = Vec::from_iter([session.client.announced.clone()].into_iter().chain(others));
-    nodes.sort_by_key(|node| Some(node) != master.as_ref());
+    let mut nodes = Vec::from_iter([own].into_iter().chain(others));
+    nodes.sort_by_cached_key(|node| (*node != master, node.host.clone(), node.port));
     Ok(nodes)
 }
 

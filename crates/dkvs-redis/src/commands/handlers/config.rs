@@ -4,13 +4,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 use dkvs_commands::{EventFlags, glob, integer, is};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 use dkvs_transaction::failure::Failure;
 
 use crate::commands::spec::{Answer, Running};
-use crate::commands::tasks::start;
+use crate::commands::tasks::{each, start};
 use crate::session::{Caller, Session};
 use crate::slow_log::SlowLog;
 
@@ -42,14 +43,14 @@ impl<'a> Adjustable<'a> {
     }
 }
 
-/// The parameters of Redis that have a meaning here, or that clients ask for. A bundle has its own [`EVENTS`].
+/// The parameters of Redis that have a meaning here, or that clients ask for. Each bundle stores [`EVENTS`].
 fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
     let front_end = &caller.front_end;
     let (bytes_max, policy) = caller.memory_policy();
     let idle = front_end.config.idle_max.map_or(0, |idle| idle.as_secs());
     vec![
         ("appendonly", "no".into()),
-        ("cluster-enabled", "no".into()),
+        ("cluster-enabled", if front_end.config.is_cluster { "yes" } else { "no" }.into()),
         ("daemonize", "no".into()),
         ("databases", REDIS_DATABASES.end.to_string()),
         ("latency-monitor-threshold", "0".into()),
@@ -108,7 +109,7 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     })
 }
 
-/// `CONFIG SET parameter value [parameter value …]`: sets all or none. Only the slow log and a bundle's events can be
+/// `CONFIG SET parameter value [parameter value …]`: sets all or none. Only the slow log and keyspace events can be
 /// changed, because the other settings come from the server's configuration file.
 pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     if !arguments.len().is_multiple_of(2) {
@@ -121,8 +122,8 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
             caller.front_end.databases.await_keyspace(caller.db).await?;
         }
         let Changes { numbers, events } = Changes::parse(&caller, &pairs)?;
-        if let Some((bundle, flags)) = caller.shared_register().zip(events) {
-            caller.front_end.registers.set_event_flags(bundle, flags).await?;
+        if let Some(flags) = events {
+            set_events(&caller, flags).await?;
         }
         for (parameter, number) in numbers {
             parameter.value.store(number, Ordering::Relaxed);
@@ -130,6 +131,46 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
         caller.front_end.slow_log.trim();
         Ok(Reply::OK)
     })
+}
+
+/// Stores the flags in all bundles. Only an admin may do that, whose credential is never limited to some databases.
+///
+/// No step covers several bundles. So the first one orders concurrent calls: each call writes it first, and copies its
+/// flags to the others until they stay the same.
+async fn set_events(caller: &Caller, mut flags: EventFlags) -> Result<(), Failure> {
+    let front_end = &caller.front_end;
+    if !front_end.cluster.has_registers() && caller.shared_register().is_none() {
+        return Ok(());
+    }
+    let stored = front_end.databases.await_numbering().await?.stored_bundles();
+    let first = RegisterName::of_bundle(stored.start);
+    set_events_in(caller, first.clone(), flags).await?;
+    loop {
+        let others = (stored.start + 1..stored.end).map(RegisterName::of_bundle);
+        let results = each(Vec::from_iter(others), |bundle| set_events_in(caller, bundle, flags)).await;
+        results.into_iter().collect::<Result<(), _>>()?;
+        let latest = front_end.registers.event_flags(&first).await?;
+        if latest.set_through(0) == flags.set_through(0) {
+            return Ok(());
+        }
+        flags = latest;
+    }
+}
+
+/// The channels of a bundle with two numbers get the one that the client has selected, or else keep theirs.
+async fn set_events_in(caller: &Caller, bundle: RegisterName, flags: EventFlags) -> Result<(), Failure> {
+    let registers = &caller.front_end.registers;
+    let numbering = caller.front_end.databases.numbering();
+    let present = registers.event_flags(&bundle).await?;
+    let db = if caller.shared_register().as_ref() == Some(&bundle) {
+        caller.db
+    } else if present.is_empty() {
+        numbering.number_of_stored(bundle.db)
+    } else {
+        present.channel_db(bundle.db, numbering)
+    };
+    let flags = flags.set_through(db);
+    if flags == present { Ok(()) } else { registers.set_event_flags(bundle, flags).await }
 }
 
 /// What a `CONFIG SET` asks for.
@@ -175,7 +216,7 @@ fn parse_events(caller: &Caller, text: &[u8]) -> Result<EventFlags, Failure> {
     if text.contains(&b'm') {
         return Err(Failure::unsupported(failed("DKVS has no event for a key miss: leave out the m")));
     }
-    let flags = EventFlags::parse(text, caller.db);
+    let flags = EventFlags::parse(text);
     let flags = flags
         .ok_or_else(|| Failure::other(failed("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")))?;
     if !flags.is_empty() && caller.shared_register().is_none() {

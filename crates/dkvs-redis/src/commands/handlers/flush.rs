@@ -97,7 +97,7 @@ async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
         Keyspace::Quorum => Listing::Keys,
         Keyspace::Registers(db) => Listing::Registers(db),
         Keyspace::Bundle(db) => {
-            caller.note_register_change();
+            caller.note_register_change(db, &[]);
             return caller
                 .front_end
                 .registers
@@ -127,8 +127,10 @@ impl Flush<'_> {
         let db = if let Listing::Registers(db) = listing { Some(db) } else { None };
         let cluster = &self.caller.front_end.cluster;
         let copies = cluster.ring().copies();
-        if db.is_some() {
-            self.caller.note_register_change();
+        if let Some(db) = db {
+            for key in &keys {
+                self.caller.note_register_change(db, key);
+            }
         } else if self.caller.quorum_choice.n.is_some_and(|n| n != copies) {
             // A run cannot use the N that this connection has chosen, so each key is deleted by itself.
             return keys;
@@ -168,7 +170,6 @@ impl Flush<'_> {
         if self.keyspace == Keyspace::Quorum {
             return self.caller.put(Change::delete(key)).await.map(drop);
         }
-        self.caller.note_register_change();
         run_operation(self.caller, self.keyspace, key, Command::DELETE).await.map(drop)
     }
 }

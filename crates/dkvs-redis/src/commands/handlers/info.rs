@@ -12,6 +12,7 @@ use dkvs_transaction::BundleLen;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::calls::KeyLookups;
 
+use super::cluster::replication_offset;
 use super::connection::REDIS_VERSION;
 use super::counts::estimate_all;
 use crate::command_stats::SharedCounts;
@@ -98,6 +99,7 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
     let KeyLookups { hits, misses } = front_end.command_stats.lookups();
     let port = front_end.clients.find(caller.client_id).map_or(0, |client| client.local.port());
     let clients = front_end.clients.len();
+    let offset = replication_offset(front_end);
     let mode = front_end.config.mode();
     let clients_max = front_end.config.connections_max;
     [
@@ -125,7 +127,7 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
             "Memory",
             format!(
                 "{memory} maxmemory_policy:{policy} number_of_cached_scripts:{} dkvs_evict_from:{caches}",
-                front_end.scripts.count()
+                front_end.scripts.cache.count()
             ),
         ),
         ("Persistence", "loading:0 async_loading:0".into()),
@@ -145,7 +147,7 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
                 front_end.tracking.entry_count(),
             ),
         ),
-        ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),
+        ("Replication", format!("role:master connected_slaves:0 master_repl_offset:{offset}")),
         ("CPU", cpu_times()),
         ("Cluster", format!("cluster_enabled:{}", u8::from(front_end.config.is_cluster))),
         ("Modules", String::new()),

@@ -1,4 +1,4 @@
-//! `SCRIPT`: the cache of scripts. [`crate::scripts`] runs them.
+//! `SCRIPT`: the cache of scripts, which all front ends [share](crate::scripts::shared). [`crate::scripts`] runs them.
 
 use std::sync::Arc;
 
@@ -9,32 +9,42 @@ use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 
-use crate::commands::spec::{Answer, Running};
-use crate::commands::tasks::start;
+use crate::commands::spec::Running;
+use crate::commands::tasks::{each, start};
 use crate::front_end::FrontEnd;
-use crate::session::{Caller, Session};
+use crate::scripts::shared::script_of;
+use crate::session::Caller;
 
 /// Longest script, in bytes.
 const SOURCE_LEN_MAX: usize = 1 << 20;
 
-/// Compiles a script unless it is cached, and caches it.
+/// Compiles a script, and gives it to all front ends.
 pub(crate) async fn load_script(front_end: &FrontEnd, source: &Bytes) -> Result<Arc<Script>, Failure> {
+    let (script, _) = cache_script(front_end, source).await?;
+    Box::pin(front_end.scripts.share(&script)).await;
+    Ok(script)
+}
+
+/// Compiles a script unless it is cached, and caches it at this front end. Also returns whether it is new here.
+pub(crate) async fn cache_script(
+    front_end: &FrontEnd,
+    source: &Bytes,
+) -> Result<(Arc<Script>, bool), Failure> {
     if source.len() > SOURCE_LEN_MAX {
         return Err(Failure::limit(format_args!("a script has at most {SOURCE_LEN_MAX} bytes")));
     }
-    // The source is copied, because a slice would pin the whole request buffer.
-    let script = Script::new(Bytes::copy_from_slice(source));
-    if let Some(cached) = front_end.scripts.get(script.sha().as_bytes()) {
-        return Ok(cached);
+    let script = script_of(source);
+    if let Some(cached) = front_end.scripts.cache.get(script.sha().as_bytes()) {
+        return Ok((cached, false));
     }
     let compile = move || match Sandbox::of_this_thread(|sandbox| sandbox.compile(&script)) {
         Ok(Ok(())) => Ok(script),
         Ok(Err(mistake)) => Err(Failure::new(FailureKind::Invalid, mistake)),
         Err(limit) => Err(Failure::new(FailureKind::Refused(RefusalReason::Limit), limit)),
     };
-    let script = Arc::new(front_end.workers.run(compile).await??);
-    front_end.scripts.insert(script.clone());
-    Ok(script)
+    let script = front_end.workers.run(compile).await??;
+    front_end.scripts.cache.insert(script.clone());
+    Ok((script, true))
 }
 
 /// Splits the arguments of `EVAL` and its variants into keys and other arguments.
@@ -53,18 +63,28 @@ pub(crate) fn load(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
 }
 
 /// `SCRIPT EXISTS sha [sha …]`
-pub(crate) fn exists(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    let exists = |sha: &Bytes| Reply::Integer(session.front_end().scripts.get(sha).is_some().into());
-    Ok(Reply::Array(arguments[2..].iter().map(exists).collect()))
+pub(crate) fn exists(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let scripts = caller.front_end.scripts.clone();
+    let hashes = arguments[2..].to_vec();
+    start(async move {
+        let exists = |sha: Bytes| {
+            let scripts = &scripts;
+            async move { Ok(Reply::Integer(scripts.find(&sha).await.is_some().into())) }
+        };
+        each(hashes, exists).await.into_iter().collect::<Result<_, _>>().map(Reply::Array)
+    })
 }
 
 /// `SCRIPT FLUSH [ASYNC | SYNC]`
-pub(crate) fn flush(session: &mut Session, arguments: &[Bytes]) -> Answer {
+pub(crate) fn flush(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     match &arguments[2..] {
         [] => {}
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => {}
         _ => return Err(Failure::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
-    session.front_end().scripts.clear();
-    Ok(Reply::OK)
+    let scripts = caller.front_end.scripts.clone();
+    start(async move {
+        scripts.flush().await;
+        Ok(Reply::OK)
+    })
 }

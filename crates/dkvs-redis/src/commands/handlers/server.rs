@@ -8,6 +8,7 @@ use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::time;
 
+use super::cluster::replication_offset;
 use crate::commands::spec::Answer;
 use crate::session::Session;
 
@@ -22,8 +23,9 @@ pub(crate) fn time_reply(now: Duration) -> Reply {
 }
 
 /// `ROLE`: a primary without replicas, because every server accepts writes.
-pub(crate) fn role(_: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
+pub(crate) fn role(session: &mut Session, _: &[Bytes]) -> Answer {
+    let offset = replication_offset(session.front_end());
+    Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(offset), Reply::Array(Vec::new())]))
 }
 
 /// `FUNCTION FLUSH [ASYNC | SYNC]`: no functions can be loaded, so there are none to delete.

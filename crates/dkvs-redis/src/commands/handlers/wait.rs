@@ -2,21 +2,24 @@
 //!
 //! A write is acknowledged once W owners hold it. Redis does not count the primary, so `WAIT` reports one less. If the
 //! client wants more, the front end reads each key with R set to that many owners. Read repair brings them up to date,
-//! and the read completes once they agree. A change of a register is reported as held by a majority.
+//! and the read completes once they agree. For a register or a bundle, it [asks the owners](dkvs_driver::register::holders)
+//! for their ballots.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::integer;
+use dkvs_core::keyspace::RegisterName;
 use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
+use futures::future::join;
 use tokio::time::{Instant, timeout_at};
 
 use crate::commands::spec::Running;
 use crate::commands::tasks::each;
 use crate::requests::quorum_of;
-use crate::session::{Caller, RecentWrites};
+use crate::session::Caller;
 
 /// Pause before retrying a read that missed its quorum.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -39,32 +42,57 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     // The command is not spawned as a task, so it is cancelled when the client leaves.
     Ok(Box::pin(async move {
         let copies = quorum_of(caller.quorum_choice, &caller.front_end.cluster)?.n();
-        let wanted = usize::try_from(replicas).unwrap_or(0).min(copies - 1) + 1;
-        let RecentWrites { keys: written, fewest_before, has_registers } =
-            std::mem::take(&mut *caller.recent_writes());
-        let majority = caller.front_end.cluster.ring().copies() / 2 + 1;
-        // A change of a register is only known to have reached a majority.
-        let register_copies = if has_registers { Some(majority) } else { None };
-        let fewest_before = fewest_before.into_iter().chain(register_copies).min();
-        let confirmed = each(written, |(key, acked)| {
-            let caller = &caller;
-            async move {
-                let held = if acked < wanted {
-                    confirm(caller, &Bytes::copy_from_slice(&key), wanted, deadline).await
-                } else {
-                    None
-                };
-                Ok((key, held.unwrap_or(acked)))
-            }
-        });
-        let confirmed: Vec<(_, usize)> = confirmed.await.into_iter().collect::<Result<_, Failure>>()?;
-        let fewest = confirmed.iter().map(|(_, acked)| *acked).chain(fewest_before).min().unwrap_or(copies);
-        // The writes are put back, because a later `WAIT` may ask for more owners.
-        let mut writes = caller.recent_writes();
-        writes.keys.extend(confirmed.into_iter().filter(|(_, acked)| *acked < copies));
-        writes.fewest_before = fewest_before;
+        let wanted = usize::try_from(replicas).unwrap_or(0).saturating_add(1);
+        let of_keys = holders_of_quorum_keys(&caller, wanted.min(copies), copies, deadline);
+        let (of_keys, of_registers) = join(of_keys, holders_of_registers(&caller, wanted, deadline)).await;
+        let fewest = of_keys?.into_iter().chain(of_registers).min().unwrap_or(copies);
         Ok(Reply::count(fewest.saturating_sub(1)))
     }))
+}
+
+/// The fewest owners that hold one of the connection's writes of quorum keys. `None` if there is no such write.
+async fn holders_of_quorum_keys(
+    caller: &Caller,
+    wanted: usize,
+    copies: usize,
+    deadline: Option<Instant>,
+) -> Result<Option<usize>, Failure> {
+    let written = std::mem::take(&mut caller.recent_writes().keys);
+    let confirmed = each(written, |(key, acked)| async move {
+        let held = if acked < wanted {
+            confirm(caller, &Bytes::copy_from_slice(&key), wanted, deadline).await
+        } else {
+            None
+        };
+        Ok((key, held.unwrap_or(acked)))
+    });
+    let confirmed: Vec<(_, usize)> = confirmed.await.into_iter().collect::<Result<_, Failure>>()?;
+    let mut writes = caller.recent_writes();
+    let fewest = confirmed.iter().map(|(_, acked)| *acked).chain(writes.fewest_before).min();
+    // The writes are put back, because a later `WAIT` may ask for more owners.
+    writes.keys.extend(confirmed.into_iter().filter(|(_, acked)| *acked < copies));
+    Ok(fewest)
+}
+
+/// Like [`holders_of_quorum_keys`], for registers and bundles.
+async fn holders_of_registers(caller: &Caller, wanted: usize, deadline: Option<Instant>) -> Option<usize> {
+    let cluster = &caller.front_end.cluster;
+    let copies = cluster.ring().copies();
+    let majority = copies / 2 + 1;
+    let wanted = wanted.min(copies);
+    let Some(names) = caller.recent_writes().registers.names() else { return Some(majority) };
+    let count = |name: RegisterName| async move {
+        let mut holders = majority;
+        if holders < wanted {
+            let register = cluster.driver().register_named(&name, None);
+            until(deadline, register.await_holders(wanted, |count| holders = holders.max(count))).await;
+        }
+        if holders >= copies {
+            caller.recent_writes().registers.remove(&name);
+        }
+        Ok(holders.min(copies))
+    };
+    each(names, count).await.into_iter().flatten().min()
 }
 
 /// Reads a key until `wanted` owners agree. `None` if the deadline passes first.
@@ -75,9 +103,14 @@ async fn confirm(caller: &Caller, key: &Bytes, wanted: usize, deadline: Option<I
             tokio::time::sleep(PAUSE).await;
         }
     };
+    until(deadline, read).await.map(|()| wanted)
+}
+
+/// `None` if the deadline passes first.
+async fn until(deadline: Option<Instant>, work: impl Future<Output = ()>) -> Option<()> {
     match deadline {
-        Some(deadline) => timeout_at(deadline, read).await.ok()?,
-        None => read.await,
+        Some(deadline) => timeout_at(deadline, work).await.ok()?,
+        None => work.await,
     }
-    Some(wanted)
+    Some(())
 }

@@ -24,16 +24,18 @@ pub(super) const SCRIPTING: &[Spec] = &[
     row("eval_ro", "script numkeys [key ...] [arg ...]", EVAL_RO, NONE, Script,
         "Is EVAL for a script that only reads").one_key(),
     row("evalsha", "sha1 numkeys [key ...] [arg ...]", EVAL, NONE, Script,
-        "Runs a script that this server has cached").one_key(),
+        "Runs a script that any server has cached").one_key(),
     row("evalsha_ro", "sha1 numkeys [key ...] [arg ...]", EVAL_RO, NONE, Script,
         "Is EVALSHA for a script that only reads").one_key(),
-    family("script", SCRIPT_SUBCOMMANDS, Subcommand, "Commands about this server's cache of scripts"),
+    family("script", SCRIPT_SUBCOMMANDS, Subcommand, "Commands about the cache of scripts"),
 ];
 
 #[rustfmt::skip]
 const SCRIPT_SUBCOMMANDS: &[Spec] = &[
-    row("script|exists", "sha1 [sha1 ...]", TALK, NONE, Session(scripting::exists), "Tells which scripts are cached"),
-    row("script|flush", "[ASYNC|SYNC]", TALK, NONE, Session(scripting::flush), "Empties the cache").role(Role::Write),
+    row("script|exists", "sha1 [sha1 ...]", TALK, NONE, Keys(All, Own(scripting::exists)),
+        "Tells which scripts are cached"),
+    row("script|flush", "[ASYNC|SYNC]", TALK, NONE, Keys(All, Own(scripting::flush)),
+        "Empties the cache at all servers").role(Role::Write),
     row("script|help", "", TALK, NONE, Commands(introspection::help), "Lists the subcommands"),
     row("script|kill", "", TALK, NONE, Keys(All, Own(script_kill::kill)),
         "Ends a long script at any server, without an effect"),
@@ -178,7 +180,7 @@ pub(super) const SERVER: &[Spec] = &[
         "Has commands about delays. /metrics of the HTTP front end has them"),
     family("memory", MEMORY_SUBCOMMANDS, Subcommand, "Has commands about memory"),
     family("module", MODULE_SUBCOMMANDS, Subcommand, "Has commands about modules"),
-    row("monitor", "", ADMIN, NONE, Session(server::monitor), "Shows each command that this server gets"),
+    row("monitor", "", ADMIN, NONE, Session(server::monitor), "Shows each command that runs through this server"),
     row("role", "", TALK, NONE, Session(server::role),
         "Tells that this server takes writes, as all others do").draining(Closes),
     family("slowlog", SLOWLOG_SUBCOMMANDS, Subcommand, "Has commands about this server's log of slow commands"),
@@ -213,7 +215,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
     row("config|rewrite", "", ADMIN, NONE, Session(config::rewrite),
         "Is refused: the settings are in a file of the server").refused("servers do not write their settings"),
     row("config|set", "setting value [setting value ...]", ADMIN, NONE, Keys(All, Own(config::set)),
-        "Changes the slow log, or the notifications of a bundle. Of other settings it accepts only the present value"),
+        "Changes the slow log, or the notifications of all bundles. Of other settings it accepts only the present value"),
 ];
 
 #[rustfmt::skip]

@@ -53,9 +53,6 @@ impl Registers {
         bundle: RegisterName,
         flags: EventFlags,
     ) -> Result<(), Failure> {
-        if self.event_flags(&bundle).await? == flags {
-            return Ok(());
-        }
         self.transactions.run_job(bundle, Job::Procedure(Arc::new(SetFlags(flags)))).await.map(drop)
     }
 }
