@@ -102,9 +102,9 @@ fn losses_that_end_with_their_server_disconnect_the_subscribers() {
             assert_eq!(publisher.ask("PUBLISH prices lost").await, ":0");
             sleep(A_WHILE).await;
             if is_killed {
-                publisher.kill()
+                publisher.kill();
             } else {
-                publisher.stop().await
+                publisher.stop().await;
             }
             restart_a(stage).await;
             link_a_and_b(stage, Link::Whole);

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::RegisterDriver;
 use super::propose::likely_proposer;
-use super::shared::Destination;
+use super::shared::{Destination, Patience};
 use crate::routing::snapshot::Snapshot;
 
 /// An owner is asked again after half of the time so far, but at the latest after this pause.
@@ -97,7 +97,7 @@ impl RegisterDriver {
         let snapshot = self.driver.snapshot();
         let group = snapshot.ring.group(partition_of(&self.name));
         let Some(owner) = likely_proposer(&snapshot, group, &[]) else { return };
-        let to = Destination { snapshot, owner, timeout: self.timeout, was_late: false };
+        let to = Destination { snapshot, owner, timeout: self.timeout, patience: Patience::Usual };
         let orders = vec![Order { name: self.name.clone(), action: Action::Settle }];
         let _ = self.driver.send_commands(&to, &[], orders, Instant::now() + self.timeout, None).await;
     }

@@ -157,7 +157,7 @@ impl Operation for Submission<'_> {
 
     /// A commit cannot, because it names the version that it replaces.
     fn may_overwrite(&self) -> bool {
-        matches!(self.action, Action::Change { .. })
+        matches!(self.action, Action::Change { .. } | Action::ChangeAbove { .. })
     }
 
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {

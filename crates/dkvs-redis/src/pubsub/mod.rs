@@ -307,7 +307,7 @@ impl Subscriptions {
             let mailboxes = subscriptions.values().filter(is_hearing).map(|it| &it.mailbox);
             match try_match(pattern, &channel.name) {
                 Some(true) => {
-                    receivers.extend(mailboxes.map(|mailbox| (mailbox.clone(), Some(pattern.clone()))))
+                    receivers.extend(mailboxes.map(|mailbox| (mailbox.clone(), Some(pattern.clone()))));
                 }
                 Some(false) => {}
                 None => mailboxes.for_each(|mailbox| {

@@ -63,10 +63,10 @@ impl Outbox {
             (Reach::Stopped, _) => self.note_end(&*peers.upgrade()?, Duration::ZERO),
             (Reach::Silent, _) if is_silence => self.doubt(began),
             (Reach::Fit, Trust::Absent { until }) if Instant::now() >= until => {
-                self.change(trust, Trust::Whole)
+                self.change(trust, Trust::Whole);
             }
             (Reach::Fit | Reach::Unfit, Trust::Doubted { since }) => {
-                self.ask_standing(cluster, peers, since).await?
+                self.ask_standing(cluster, peers, since).await?;
             }
             (Reach::Fit | Reach::Unfit | Reach::Silent, _) => {}
         }
