@@ -117,8 +117,8 @@ pub struct Shared {
     pub(crate) has_script_begun: AtomicBool,
     /// No script ends before this time.
     pub(crate) scripts_stalled_until: AtomicU64,
-    /// When the first front end begins to be absent, in a run with [such a fault](crate::plan::Absence). The end of time
-    /// until it is known.
+    /// When the first front end begins to be absent, in a run with [such a fault](crate::plan::Absence). The end of
+    /// time until it is known.
     pub(crate) absence_begins: AtomicU64,
     /// Whether its clients have made their last reads.
     pub(crate) is_absence_judged: AtomicBool,

@@ -106,6 +106,8 @@ fn one_pull_is_enough_while_changes_outpace_it_and_other_owners_propose_meanwhil
         let register = stage.register_client().register(1, &key);
         stage.kill('A');
         register.set_collection(&list(2_000)).await.unwrap();
+        // Otherwise A gets the tree with a repeated proposal.
+        sleep(LONG).await;
         stage.restart('A').await;
         let mut was_filling = false;
         // These write 100 kB a second, and the tree takes four seconds.
@@ -170,6 +172,8 @@ fn an_owner_that_only_catches_up_is_not_said_to_have_a_bad_disk() {
         let register = stage.register_client().register(1, key_of("ABC"));
         stage.kill('A');
         register.set_collection(&list(4_000)).await.unwrap();
+        // Otherwise A gets the tree with a repeated proposal.
+        sleep(LONG).await;
         stage.restart('A').await;
         sleep(Duration::from_secs(2)).await;
         run(&register, "LSET 0 first").await;

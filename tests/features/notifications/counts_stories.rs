@@ -6,7 +6,7 @@ use dkvs_redis::Config;
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep};
 
-use crate::helpers::redis_stage::{Redis, give_inbox};
+use crate::helpers::redis_stage::{Redis, bundle_owners, give_inbox};
 use crate::helpers::stage::{A_MOMENT, Stage, layout, play_with};
 
 const A_WHILE: Duration = Duration::from_secs(3);
@@ -66,17 +66,33 @@ fn a_script_counts_the_subscribers_of_all_servers() {
 }
 
 #[test]
+fn a_script_counts_also_if_each_attempt_finds_another_channel() {
+    play_with(layout(3, "ABC"), give_inbox, async |stage| {
+        let mut front_ends = front_ends(stage, false).await;
+        front_ends[1].ask("PSUBSCRIBE job:?").await;
+        front_ends[2].ask("PSUBSCRIBE job:1?").await;
+        front_ends[2].ask("SUBSCRIBE job:20").await;
+        let until_unheard = "EVAL \"local n = 0 while redis.call('publish', 'job:' .. n + 1, n) == 1 do \
+                             n = n + 1 end return n\" 0";
+        assert_eq!(replies(&mut front_ends[0], &[until_unheard]).await, ":20");
+    });
+}
+
+#[test]
 fn a_script_that_waits_for_a_count_delays_no_other() {
     play_with(layout(3, "ABC"), give_inbox, async |stage| {
         let mut front_ends = front_ends(stage, false).await;
-        front_ends[1].ask("SUBSCRIBE user:ada").await;
-        let mut sender = front_ends[0].another();
-        let mut other = front_ends[0].another();
+        // The bundle needs neither its last owner nor the slow link to it.
+        let owners = bundle_owners(&stage.register_client(), 16);
+        let [first, _, last]: [u8; 3] = owners.as_bytes().try_into().unwrap();
+        front_ends[usize::from(last - b'A')].ask("SUBSCRIBE user:ada").await;
+        let mut sender = front_ends[usize::from(first - b'A')].another();
+        let mut other = sender.another();
         sender.ask("SELECT 16").await;
         other.ask("SELECT 16").await;
         other.ask("SET inbox:bob 0").await;
 
-        stage.link('a', "B", Link::Slow(3 * A_MOMENT));
+        stage.link(first.to_ascii_lowercase().into(), &owners[2..], Link::Slow(3 * A_MOMENT));
         sender.send(&format!("{DELIVER} ada")).await;
         sleep(A_MOMENT).await;
         let began = Instant::now();

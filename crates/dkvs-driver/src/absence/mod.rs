@@ -2,8 +2,8 @@
 //!
 //! A server is *absent* while its process is paused, or while it is [cut off](cut) from the others. Its clients time
 //! out meanwhile, close their connections, and write on through another server. What they have left behind would undo
-//! those writes. Redis and HTTP requests carry no lease, so the only sign is the closed connection. TCP may deliver that
-//! late: it doubles its pause with each retransmission, so the close can take as long again as the absence has.
+//! those writes. Redis and HTTP requests carry no lease, so the only sign is the closed connection. TCP may deliver
+//! that late: it doubles its pause with each retransmission, so the close can take as long again as the absence has.
 //!
 //! ```text
 //!   ──── absence ────┬──── probation: as long again ────┬──── as usual
@@ -226,8 +226,9 @@ impl State {
     fn notice_pause(&mut self, now: Instant) {
         let Some(ran_at) = self.ran_at.filter(|ran_at| now >= *ran_at + ABSENCE_MIN) else { return };
         self.ran_at = Some(now);
-        let lasted = if self.contact == Contact::Alone { GRACE } else { now - ran_at };
-        self.add(Absence { grace_end: now + GRACE, ..Absence::new(now, now, lasted) });
+        if self.contact != Contact::Alone {
+            self.add(Absence { grace_end: now + GRACE, ..Absence::new(now, now, now - ran_at) });
+        }
     }
 
     fn note(&mut self, contact: Contact, now: Instant) {
@@ -315,13 +316,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lone_process_refuses_nothing_however_long_its_pause() {
+    async fn a_lone_process_is_never_absent() {
         let absences = Absences::default();
         let old = Instant::now();
         run(&absences, Contact::Alone, SECOND).await;
         advance(60 * SECOND).await;
-        assert_eq!(absences.clearance(old), Clearance::Wait);
-        run(&absences, Contact::Alone, GRACE).await;
         assert_eq!(absences.clearance(old), Clearance::Granted);
+        assert!(!absences.doubts(old) && !absences.has_delayed(old));
     }
 }

@@ -348,7 +348,8 @@ impl Connection {
         }
     }
 
-    /// Like [`Self::run_step`], but repeats the step while its `counting` scripts miss [counts](crate::scripts::counts).
+    /// Like [`Self::run_step`], but repeats the step while its `counting` scripts miss
+    /// [counts](crate::scripts::counts).
     async fn run_counting_step(
         &mut self,
         target: Target,

@@ -24,12 +24,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dkvs::{Client, Ring, ServerName};
 use dkvs_core::membership::features::HELD_UP_PROTOCOL;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::channels::{ChannelAsk, Post, Standing, Team};
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Topic};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Topic, TopicKind};
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::machine;
 use futures::future::join_all;
@@ -305,7 +306,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Sends a post to the subscribers of all servers at once. The future only counts its receivers on those that are up.
+    /// Sends a post to the subscribers of all servers at once. The future only counts its receivers on those that are
+    /// up.
     pub(crate) fn publish(self: &Arc<Self>, post: Post) -> impl Future<Output = usize> + use<> {
         let now = Instant::now();
         let may_want = |outbox: &Outbox| outbox.interest().may_want_post(&post, now);
@@ -333,6 +335,27 @@ impl Peers {
         sums
     }
 
+    /// A team's subscribers of each channel and pattern at the other servers that are up.
+    pub(crate) async fn take_census(self: &Arc<Self>, team: Team) -> BTreeMap<Topic, usize> {
+        let mut census = BTreeMap::new();
+        for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
+            let all = Topic { kind, name: Bytes::from_static(b"*") };
+            for (server, answer) in self.ask_each(&self.in_protocol(ChannelAsk::Topics(team, all))).await {
+                let topics = match answer {
+                    Some(FrontEndAnswer::Topics(topics)) if !topics.is_empty() => topics,
+                    Some(_) | None => continue,
+                };
+                let ask = self.in_protocol(ChannelAsk::Subscribers(team, topics.clone()));
+                let answer = self.cluster.driver().ask_front_end(&server, ask).await;
+                let Some(FrontEndAnswer::Counts(counts)) = answer else { continue };
+                for (topic, count) in topics.into_iter().zip(counts) {
+                    *census.entry(topic).or_default() += count as usize;
+                }
+            }
+        }
+        census
+    }
+
     /// The request in a form that all servers of the cluster know.
     pub(crate) fn in_protocol(&self, ask: ChannelAsk) -> FrontEndAsk {
         older::in_protocol(self.cluster.ring().features(), ask)
@@ -344,7 +367,8 @@ impl Peers {
         Standing { age_ms: millis(self.started.elapsed()), has_gaps }
     }
 
-    /// Doubts all other front ends after each pause of this one in which their requests may have timed out. Never returns.
+    /// Doubts all other front ends after each pause of this one in which their requests may have timed out. Never
+    /// returns.
     pub(crate) async fn doubt_after_pauses(self: Arc<Self>) {
         let period = self.cluster.timeout() / 2;
         loop {

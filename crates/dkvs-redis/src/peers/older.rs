@@ -1,8 +1,8 @@
 //! Pub/sub while a cluster is upgraded to protocol 20.
 //!
-//! An older front end knows no teams, so it gets only the messages and questions of the unlimited team in their old form.
-//! All else travels in an *envelope*: a gap of the greatest age, which no client can send, and which an older front end
-//! ignores. So a team's clients hear each other at the upgraded servers, and nobody hears them at the others.
+//! An older front end knows no teams, so it gets only the messages and questions of the unlimited team in their old
+//! form. All else travels in an *envelope*: a gap of the greatest age, which no client can send, and which an older
+//! front end ignores. So a team's clients hear each other at the upgraded servers, and nobody hears them at the others.
 
 use bytes::Bytes;
 use dkvs_core::membership::features::{CHANNEL_SCOPES_PROTOCOL, Features, GAPS_PROTOCOL};

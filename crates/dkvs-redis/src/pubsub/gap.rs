@@ -1,5 +1,5 @@
-//! A [`Gap`] says that messages are lost, so that their subscribers are disconnected. A client of Redis has no other way
-//! to learn that it has missed a message.
+//! A [`Gap`] says that messages are lost, so that their subscribers are disconnected. A client of Redis has no other
+//! way to learn that it has missed a message.
 //!
 //! A gap travels to other servers like a message, so it takes the route of those that it stands for.
 

@@ -293,8 +293,8 @@ impl Subscriptions {
         self.receivers(channel, |listener| self.hears(listener, team, channel))
     }
 
-    /// The receivers among the teams for which `hears` holds. It disconnects those whose pattern takes too long to match,
-    /// since they may miss a message.
+    /// The receivers among the teams for which `hears` holds. It disconnects those whose pattern takes too long to
+    /// match, since they may miss a message.
     fn receivers(&self, channel: &Topic, hears: impl Fn(Team) -> bool) -> Vec<Receiver> {
         let tables = lock(&self.tables);
         let is_hearing = |subscription: &&Subscription| hears(subscription.mailbox.team());

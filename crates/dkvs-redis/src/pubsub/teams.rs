@@ -1,8 +1,8 @@
-//! Who hears whom. A *team* is the clients whose credentials have the same limit, or none, and each team has channels of
-//! its own. The selected database plays no part, as in Redis.
+//! Who hears whom. A *team* is the clients whose credentials have the same limit, or none, and each team has channels
+//! of its own. The selected database plays no part, as in Redis.
 //!
-//! Sharing one database is not enough: two teams may both have the quorum keys, beside their own databases. Only keyspace
-//! events cross teams. They are messages of the unlimited team, which reach all who may read their database.
+//! Sharing one database is not enough: two teams may both have the quorum keys, beside their own databases. Only
+//! keyspace events cross teams. They are messages of the unlimited team, which reach all who may read their database.
 
 use dkvs_auth::DatabaseLimit;
 use dkvs_core::numbering;

@@ -1,26 +1,30 @@
 //! The subscribers at other servers, for a script that looks at the reply of its `PUBLISH`.
 //!
 //! A script cannot wait for other servers, because it would hold up its register. So an attempt that publishes on a
-//! channel whose count it lacks is rolled back. The front end asks for the counts outside the register's queue, and runs
-//! the script again. Meanwhile the later commands of its connection wait.
+//! channel whose count it lacks is rolled back. The front end asks for the counts outside the register's queue, and
+//! runs the script again. Meanwhile the later commands of its connection wait.
+//!
+//! A script may publish on other channels in each attempt, as one does that takes their names from a counter. Then the
+//! front end takes a *census*: it fetches all the team's subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use dkvs_proto::message::front_end::Topic;
+use bytes::Bytes;
+use dkvs_proto::message::front_end::{Topic, TopicKind};
 use dkvs_transaction::failure::Failure;
 
 use super::Invocation;
 use crate::lock;
 use crate::peers::Peers;
+use crate::pubsub::try_match;
 
 /// No client gets this error, because the script runs again.
 pub(super) const COUNTS_MISSED: Failure =
     Failure::fixed("ERR the script needs the subscribers of other servers");
 
-/// The most times that one script asks. It may publish on other channels in each attempt, and then counts only the local
-/// subscribers of the last ones.
-const ROUNDS_MAX: usize = 8;
+/// How often one script asks for channels by name. A census follows.
+const ROUNDS_MAX: usize = 2;
 
 /// No further channel joins a round that has so many bytes.
 const ROUND_LEN: usize = 1 << 20;
@@ -38,6 +42,8 @@ struct Learned {
     missed: BTreeSet<Topic>,
     missed_len: usize,
     rounds: usize,
+    /// The subscribers of each channel and pattern.
+    census: Option<BTreeMap<Topic, usize>>,
 }
 
 impl Counts {
@@ -47,14 +53,25 @@ impl Counts {
         if let Some(count) = learned.known.get(channel) {
             return Some(*count);
         }
-        if learned.rounds == ROUNDS_MAX {
-            return Some(0);
+        if let Some(census) = &learned.census {
+            return Some(receivers(census, channel));
         }
         if learned.missed_len < ROUND_LEN && learned.missed.insert(channel.clone()) {
             learned.missed_len += CHANNEL_LEN + channel.name.len();
         }
         None
     }
+}
+
+fn receivers(census: &BTreeMap<Topic, usize>, channel: &Topic) -> usize {
+    let named = census.get(channel).copied().unwrap_or(0);
+    if channel.kind != TopicKind::Channel {
+        return named;
+    }
+    let first = Topic { kind: TopicKind::Pattern, name: Bytes::new() };
+    let patterns = census.range(first..).take_while(|(topic, _)| topic.kind == TopicKind::Pattern);
+    let matching = patterns.filter(|(pattern, _)| try_match(&pattern.name, &channel.name) == Some(true));
+    named + matching.map(|(_, count)| count).sum::<usize>()
 }
 
 /// Asks for the counts that these scripts have missed, if that is the `failure` of their step. Returns whether the step
@@ -70,12 +87,17 @@ pub(crate) async fn learn_missed(peers: &Arc<Peers>, scripts: &[Arc<Invocation>]
         if channels.is_empty() {
             continue;
         }
+        has_learned = true;
+        if lock(learned).rounds == ROUNDS_MAX {
+            let census = peers.take_census(script.team()).await;
+            lock(learned).census = Some(census);
+            continue;
+        }
         let counts = peers.count_receivers(script.team(), &channels).await;
         let mut learned = lock(learned);
         learned.known.extend(channels.into_iter().zip(counts));
         learned.missed_len = 0;
         learned.rounds += 1;
-        has_learned = true;
     }
     has_learned
 }

@@ -117,11 +117,12 @@ impl SharedScripts {
     /// Copies the scripts from before this front end's start, and tells the others of the flushes that they may have
     /// missed. It never returns, and sends nothing once both are done.
     pub(crate) async fn catch_up(self: Arc<Self>) {
-        let mut has_copied = false;
+        // At once, because a rolling restart may stop the next server as soon as this one answers.
+        let mut has_copied = self.copy_caches(self.others().await).await;
         let mut told = BTreeMap::new();
         loop {
             sleep(CATCH_UP_PAUSE).await;
-            has_copied = has_copied || self.copy_caches().await;
+            has_copied = has_copied || self.copy_caches(self.others_now()).await;
             let last_flush = self.last_flush();
             if last_flush == 0 {
                 continue;
@@ -139,10 +140,10 @@ impl SharedScripts {
     }
 
     /// Returns `false` if it must be repeated, because nobody has answered to the end.
-    async fn copy_caches(&self) -> bool {
+    async fn copy_caches(&self, others: Vec<ServerName>) -> bool {
         let mut copied = 0;
         let mut has_heard = false;
-        for server in self.others_now() {
+        for server in others {
             match self.copy_cache(&server).await {
                 Heard::Scripts(_) => copied += 1,
                 Heard::NoFrontEnd => {}

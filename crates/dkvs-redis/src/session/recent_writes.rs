@@ -6,7 +6,8 @@ use bytes::Bytes;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use smallvec::SmallVec;
 
-/// How many writes of quorum keys `WAIT` can recheck. For older writes it uses the acknowledgements that they had at the time.
+/// How many writes of quorum keys `WAIT` can recheck. For older writes it uses the acknowledgements that they had at
+/// the time.
 const KEYS_MAX: usize = 64;
 
 /// The bytes of the names of changed registers. They suffice for 500 short keys.

@@ -1,4 +1,5 @@
-//! The messages about activity, disks, memory, long steps, abandoned writes, numbering and revocations that have test vectors.
+//! The messages about activity, disks, memory, long steps, abandoned writes, numbering and revocations that have test
+//! vectors.
 
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::numbering::{Db0, Numbering};

@@ -205,8 +205,8 @@ fn prefixes_of(session: &Session) -> Vec<Bytes> {
 }
 
 /// Finds the target of `REDIRECT`. Each front end counts its ids from a random number, so an id from another server
-/// does not match a local client. Invalidations stay within a team, and a client with a limit sends them only to its own
-/// connections.
+/// does not match a local client. Invalidations stay within a team, and a client with a limit sends them only to its
+/// own connections.
 fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
     let id = integer(id).ok_or(Failure::NO_INTEGER)?;
     let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));

@@ -2,8 +2,8 @@
 //!
 //! A write is acknowledged once W owners hold it. Redis does not count the primary, so `WAIT` reports one less. If the
 //! client wants more, the front end reads each key with R set to that many owners. Read repair brings them up to date,
-//! and the read completes once they agree. For a register or a bundle, it [asks the owners](dkvs_driver::register::holders)
-//! for their ballots.
+//! and the read completes once they agree. For a register or a bundle, it [asks the
+//! owners](dkvs_driver::register::holders) for their ballots.
 
 use std::time::Duration;
 
