@@ -90,13 +90,16 @@ fn a_script_that_waits_for_a_count_delays_no_other() {
         let mut other = sender.another();
         sender.ask("SELECT 16").await;
         other.ask("SELECT 16").await;
-        other.ask("SET inbox:bob 0").await;
+        // A script's first run waits until the other servers have it.
+        let increment = "EVAL \"return redis.call('incr', 'inbox:bob')\" 0";
+        other.ask(increment).await;
+        sender.ask(&format!("{DELIVER} ada")).await;
 
         stage.link(first.to_ascii_lowercase().into(), &owners[2..], Link::Slow(3 * A_MOMENT));
         sender.send(&format!("{DELIVER} ada")).await;
         sleep(A_MOMENT).await;
         let began = Instant::now();
-        assert_eq!(other.ask("EVAL \"return redis.call('incr', 'inbox:bob')\" 0").await, ":1");
+        assert_eq!(other.ask(increment).await, ":2");
         assert!(began.elapsed() < 2 * A_MOMENT, "{:?}", began.elapsed());
         sleep(A_WHILE).await;
         assert_eq!(sender.heard().await, ":1");
