@@ -48,7 +48,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// How many witnesses are asked concurrently after a start. These first requests are not paced, because clients wait
 /// for them.
-const WITNESSES_AT_ONCE: usize = 8;
+pub(super) const WITNESSES_AT_ONCE: usize = 8;
 
 /// A check that takes longer is reported as overdue. Servers that start together have reached each other by then.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);

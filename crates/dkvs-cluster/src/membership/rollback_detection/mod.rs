@@ -38,8 +38,10 @@ use dkvs_replica::membership::Views;
 use dkvs_storage::Start;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::disk_check::WITNESSES_AT_ONCE;
 use self::witness::{ANSWER_MAX, Counter, highest_seen};
 use crate::membership::Membership;
 use crate::shared::owners::{Owners, to_owner_answer};
@@ -130,10 +132,11 @@ async fn compare_gc_count(
 ) -> Verdict {
     let peers = &membership.owners.peers;
     let has_met = Cell::new(false);
+    let unpaced = Semaphore::new(WITNESSES_AT_ONCE);
     // `meet` exchanges views. It and the request for the count are sequential, because a server may admit only one call
     // at a time.
     let ask = async |server| {
-        let _visit = peers.visit(server).await;
+        let _permit = if peers.is_neighbor(server) { None } else { unpaced.acquire().await.ok() };
         if peers.is_neighbor(server) || !has_met.get() {
             membership.meet(server).await?;
             has_met.set(true);
