@@ -1,6 +1,8 @@
 //! Tells whether a process is *cut off*: the servers that it does not hear have the quorums of most keys.
 //!
-//! It cannot know whether those servers are down instead. Only its own datacenter counts.
+//! It cannot know whether those servers are down instead. Only its own datacenter counts. With few copies there, the
+//! others hold hardly any quorum by themselves. So a process is also cut off if it hears none of them, and most
+//! servers of the cluster are silent.
 
 use std::sync::Arc;
 
@@ -40,8 +42,11 @@ impl Driver {
         let is_near = |server: ServerIndex| local.first().is_none_or(|&own| !ring.is_far(server, own));
         let is_unheard = |server| snapshot.address_of(server).is_ok_and(|address| unheard.contains(&address));
         let others = ring.servers().indices().filter(|server| !local.contains(server));
-        let silent = Vec::from_iter(others.filter(|&server| is_near(server) && is_unheard(server)));
-        if have_most_quorums(ring, &silent) { Contact::CutOff } else { Contact::Reaches }
+        let (mut silent, heard): (Vec<_>, Vec<_>) = others.partition(|&server| is_unheard(server));
+        let is_outnumbered = 2 * silent.len() > ring.servers().len();
+        silent.retain(|&server| is_near(server));
+        let is_isolated = is_outnumbered && !heard.into_iter().any(is_near);
+        if is_isolated || have_most_quorums(ring, &silent) { Contact::CutOff } else { Contact::Reaches }
     }
 }
 
