@@ -83,6 +83,12 @@ impl Connection {
         {
             self.write().await?;
             tried = self.wait_and_try(&mut blocking, ticket, begun, timeout).await?;
+            // A try that ends long after the timeout may have missed what has arrived in time.
+            let front_end = self.session.front_end();
+            let is_overdue = begun.elapsed().saturating_sub(timeout) > front_end.cluster.timeout();
+            if is_overdue && matches!(tried, Ok(None)) && !front_end.absences().is_recent() {
+                tried = Box::pin(self.try_once(&mut blocking, None)).await?;
+            }
         }
         if let Some(command) = slow {
             self.log_slow(*command);
