@@ -68,6 +68,8 @@ pub struct Script {
     pub are_commits_held: bool,
     /// Counts the reads of records by their keys.
     pub records_read: usize,
+    /// Counts the reads of pages. A scan is one read.
+    pub page_reads: usize,
 }
 
 /// Flips one to four bits.

@@ -64,6 +64,7 @@ impl FakeStore {
         let mut platter = self.platter()?;
         let fault = platter.conditions.read_fault;
         platter.script.records_read += usize::from(is_by_key && keyspace == Keyspace::Records);
+        platter.script.page_reads += usize::from(keyspace == Keyspace::Pages);
         let is_scripted =
             platter.script.unreadable.take_if(|failing| is_by_key && *failing == keyspace).is_some();
         if platter.random.random_bool(fault) || is_scripted {

@@ -2,7 +2,10 @@
 //! faults, no call fails.
 //!
 //! Excused are the failures that `register_calls_succeed_after_healing` excuses, and the refusals of a small bundle.
-//! So is a connection that gets `BUSY` after a client has given up, if the servers work off that backlog in the end.
+//! So is the rest of a pipeline that gets `BUSY` on a connection that is newer than some client's timeout, if the
+//! servers work off that backlog in the end.
+
+use std::time::Duration;
 
 use super::Findings;
 use crate::checkers::cluster_time;
@@ -10,6 +13,9 @@ use crate::checkers::evidence::Evidence;
 use crate::history::SETTLE;
 use crate::history::redis::{Call, Outcome};
 use crate::trace::micros;
+
+/// A front end hears this much later that a client has left, and takes connections of that time for newcomers too.
+const NEWCOMER_MARGIN: Duration = Duration::from_millis(250);
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let (history, registers) = (evidence.history, &evidence.history.registers);
@@ -36,9 +42,15 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
 }
 
 fn has_met_backlog(call: &Call, all: &[Call]) -> bool {
-    let (earlier, later) = all.split_at(call.number);
+    let (earlier, later) = all.split_at(call.number + 1);
+    let own = || earlier.iter().filter(|other| other.connection == call.connection);
+    let is_behind_busy = own().any(|other| other.called == call.called && other.outcome.is_busy());
+    let first_call = own().next().map_or(call.called, |first| first.called);
+    let has_left_before = |other: &Call| {
+        matches!(other.outcome, Outcome::Unknown(_)) && other.returned <= first_call + micros(NEWCOMER_MARGIN)
+    };
     matches!(call.outcome, Outcome::NothingDone(_))
-        && all.iter().any(|other| other.connection == call.connection && other.outcome.is_busy())
-        && earlier.iter().any(|other| matches!(other.outcome, Outcome::Unknown(_)))
+        && is_behind_busy
+        && earlier.iter().any(has_left_before)
         && later.last().is_some_and(|last| matches!(last.outcome, Outcome::Done(_)))
 }

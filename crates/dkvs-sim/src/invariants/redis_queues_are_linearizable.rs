@@ -3,6 +3,7 @@
 //! With unique elements, a few rules replace the search for an order (Henzinger et al. 2013, *Aspect-Oriented
 //! Linearizability Proofs*). A pop may have taken an element that nobody gets only if its connection has ended, or
 //! its register has forgotten it. A blocking one may also have put the element back, and two may have swapped theirs.
+//! In a [patient](crate::plan::RedisPlan::is_patient) run, a connection ends only with its front end.
 //!
 //! Excused: a register of which a majority of the owners has lost votes, from that moment on.
 

@@ -63,6 +63,9 @@ const LONG_STEP_SLOWDOWN: u32 = 6;
 /// Part of the runs in which some clients have a short timeout.
 const IMPATIENT_RUNS: f64 = 0.3;
 
+/// Part of the other runs in which no client has a timeout.
+const PATIENT_RUNS: f64 = 0.5;
+
 /// The ways to send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -142,6 +145,8 @@ pub struct RedisPlan {
     /// The timeout of some connections during the faults, after which they send their pops again. The front ends of
     /// such a run reach each other, and its last client sends a write again and again.
     pub short_timeout: Option<Duration>,
+    /// Whether clients wait for each reply for as long as their front end lives. No timeout then excuses a lost pop.
+    pub is_patient: bool,
 }
 
 impl RedisPlan {
@@ -165,8 +170,10 @@ impl RedisPlan {
         let think = Duration::from_millis(200) + 2 * plan.latency.1;
         let impatience = &mut seed::random(plan.seed, "impatience", 0);
         let short_timeout = Duration::from_millis(impatience.random_range(100..600));
+        let is_impatient = impatience.random_bool(IMPATIENT_RUNS);
         let redis = Self {
-            short_timeout: impatience.random_bool(IMPATIENT_RUNS).then_some(short_timeout),
+            short_timeout: is_impatient.then_some(short_timeout),
+            is_patient: !is_impatient && impatience.random_bool(PATIENT_RUNS),
             front_ends,
             keys,
             connections_per_host: CONNECTIONS.div_ceil(plan.client_hosts),

@@ -8,6 +8,7 @@ mod stream;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -60,6 +61,8 @@ struct Worker {
     random: StdRng,
     /// The front end of its connection, or of the next one.
     front_end: Host,
+    /// How often that front end's server had started when the client last connected.
+    starts: u64,
     /// The connection, and its number in the history.
     connection: Option<(Connection, u32)>,
     /// The last token with which the client may have taken each lock.
@@ -111,7 +114,7 @@ impl Worker {
     fn new(shared: Arc<Shared>, role: &str, index: usize) -> Self {
         let mut random = seed::random(shared.plan.seed, role, index as u64);
         let front_end = *pick(&shared.plan.redis.front_ends, &mut random);
-        Self { shared, random, front_end, connection: None, locks: BTreeMap::new() }
+        Self { shared, random, front_end, starts: 0, connection: None, locks: BTreeMap::new() }
     }
 
     /// Pauses, at most until the next rush. Returns `false` if the client must finish.
@@ -249,8 +252,7 @@ impl Worker {
             while broken.is_none() && replies.len() < commands.len() {
                 let patience = shared.plan.redis.patience(shared.plan.timeout);
                 let time_max = self.short_timeout(id).unwrap_or(reply_timeout(patience, order.request, id));
-                let reply =
-                    timeout(time_max, connection.read()).await.unwrap_or_else(|late| Err(late.into()));
+                let reply = self.await_reply(&mut connection, time_max).await;
                 broken = reply.map(|reply| replies.push(reply)).err();
             }
             let outcome = match &broken {
@@ -271,12 +273,28 @@ impl Worker {
         outcomes
     }
 
+    /// A patient client gives up only if its front end has ended, as TCP's keepalive would tell it.
+    async fn await_reply(&self, connection: &mut Connection, time_max: Duration) -> io::Result<Reply> {
+        let mut reply = pin!(connection.read());
+        loop {
+            match timeout(time_max, &mut reply).await {
+                Err(_) if self.shared.plan.redis.is_patient && self.front_end_starts() == self.starts => {}
+                reply => return reply?,
+            }
+        }
+    }
+
+    fn front_end_starts(&self) -> u64 {
+        self.shared.servers[self.front_end].starts.load(Ordering::Relaxed)
+    }
+
     fn fail_over(&mut self) {
         self.front_end = *pick(&self.shared.plan.redis.front_ends, &mut self.random);
     }
 
     async fn connect(&mut self) -> io::Result<(Connection, u32)> {
         let server = self.front_end;
+        self.starts = self.front_end_starts();
         let mut connection = self.patiently(Connection::open(self.shared.ips[server])).await?;
         let db = self.shared.plan.redis.bundle.as_ref().map_or(REDIS_DB, |bundle| bundle.db);
         connection.send(&[self.select(db)], |len| len).await?;

@@ -16,7 +16,8 @@ use crate::shared::{Shared, Task};
 /// Time for a change to reach the owners that its quorum did not need.
 const SPREADS: Duration = Duration::from_secs(2);
 
-/// A sweep's time for each page. With tiny pages it has only a few marks, and reads all parents again for each few pages.
+/// The time of two reads. A sweep of tiny pages has few marks, and reads all parents again for each few pages. The
+/// story `a_sweep_reads_the_disk_seldom` keeps that below two reads for each page.
 const PAGE_SWEEP: Duration = Duration::from_millis(20);
 
 impl Simulation {

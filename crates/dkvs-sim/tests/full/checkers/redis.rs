@@ -256,6 +256,23 @@ fn calls_fail_only_around_faults_and_no_reply_is_malformed() {
 }
 
 #[test]
+fn a_backlog_excuses_only_the_pipeline_of_a_newcomer_that_has_met_it() {
+    let busy = || Outcome::NothingDone("BUSY A long step holds up the writes".into());
+    let verdict = |left_at, calls: &[(u64, Outcome)]| {
+        let mut steps = vec![(0, left_at, Read, unknown())];
+        steps.extend(calls.iter().map(|(at, outcome)| (*at, at + 9, Read, outcome.clone())));
+        steps.push((90_000, 90_009, Read, shows(&[])));
+        let mut history = History { healed: Some(0), ..history(KeyUse::Queue, &steps) };
+        history.registers.redis[1..=calls.len()].iter_mut().for_each(|call| call.connection = 1);
+        broken(&history)
+    };
+    assert_eq!(verdict(900, &[(20_000, busy()), (20_000, refused())]), None);
+    assert_eq!(verdict(900, &[(20_000, busy()), (30_000, refused())]), Some(REPLIES));
+    assert_eq!(verdict(900, &[(20_000, refused()), (20_000, busy())]), Some(REPLIES));
+    assert_eq!(verdict(900, &[(100, shows(&[])), (20_000, busy())]), Some(REPLIES));
+}
+
+#[test]
 fn a_resent_write_counts_once_or_twice_and_a_silent_one_always() {
     let broken_by = |counts, silent_count| {
         let mut history = History::default();
