@@ -190,7 +190,7 @@ struct Counting(Cell<u64>);
 impl Counting {
     fn answer(&self, request: &Request) -> Answer {
         match request {
-            Request::Client(ClientRequest::Put(_)) => {
+            Request::Client(ClientRequest::Put(..)) => {
                 self.0.set(self.0.get() + 1);
                 let context = Token(Bytes::copy_from_slice(&self.0.get().to_be_bytes()));
                 let (acked, stand_ins) = (Vec::new(), Vec::new());

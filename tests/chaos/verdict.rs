@@ -103,7 +103,7 @@ impl Reader {
             sloppy: false,
             written: None,
         };
-        match self.ask(coordinator, ClientRequest::Put(put)).await? {
+        match self.ask(coordinator, ClientRequest::Put(put, Default::default())).await? {
             ClientAnswer::Put(done) => Some(done),
             ClientAnswer::Get(_)
             | ClientAnswer::Copy(_)
@@ -136,7 +136,7 @@ impl Reader {
             timeout_ms: millis(TIMEOUT),
             sloppy: false,
         };
-        match self.ask(coordinator, ClientRequest::Get(get)).await? {
+        match self.ask(coordinator, ClientRequest::Get(get, Default::default())).await? {
             ClientAnswer::Get(done) => Some(done),
             ClientAnswer::Put(_)
             | ClientAnswer::Copy(_)

@@ -148,6 +148,7 @@ mod registers {
 mod releases {
     pub(crate) mod helpers;
     mod numbering_tier2;
+    mod recorded_tier2;
     mod rolling_tier2;
     mod tier2;
     mod versions_tier2;

@@ -11,6 +11,7 @@ use dkvs::cluster::{self, Layout, MemberState, View};
 use dkvs::{Bytes, Client, ClientConfig, Error, Ring, ServerName, Socket, servers};
 use dkvs_core::merkle::EntryHash;
 use dkvs_net::{Arrived, EndpointConfig, Port, Responder, Server, Service};
+use dkvs_proto::message::admin::ScopedDefaults;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, ClusterReport, RingReport};
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Failure, Get, GetDone, OwnCopy, Put, PutDone, Read, Token,
@@ -61,8 +62,8 @@ impl World {
         let own = Ring::of(&view).unwrap().id();
         let asked_for = match &request {
             Request::Client(ClientRequest::Read(Read { ring, .. })) => *ring,
-            Request::Client(ClientRequest::Put(Put { ring, .. })) => *ring,
-            Request::Client(ClientRequest::Get(Get { ring, .. })) => *ring,
+            Request::Client(ClientRequest::Put(Put { ring, .. }, _)) => *ring,
+            Request::Client(ClientRequest::Get(Get { ring, .. }, _)) => *ring,
             _ => own,
         };
         // On a slow machine the client measures its distance.
@@ -95,16 +96,14 @@ impl World {
         match request {
             ClientRequest::Read(_) => ClientAnswer::Copy(copy),
             ClientRequest::ReadMany(read) => ClientAnswer::Copies(vec![Some(copy); read.keys.len()]),
-            ClientRequest::Get(_) => {
+            ClientRequest::Get(..) => {
                 ClientAnswer::Get(GetDone { values, context: None, answered: Vec::new(), stand_ins })
             }
-            ClientRequest::Put(_) => {
+            ClientRequest::Put(..) => {
                 ClientAnswer::Put(PutDone { acked: Vec::new(), context: Token(Bytes::new()), stand_ins })
             }
-            ClientRequest::List(_)
-            | ClientRequest::ScopedPut(..)
-            | ClientRequest::ScopedGet(..)
-            | ClientRequest::ReadRegisters(_)
+            ClientRequest::List(..)
+            | ClientRequest::Put(..)
             | ClientRequest::Barrier(_)
             | ClientRequest::Propose(_)
             | ClientRequest::FrontEnd(_)
@@ -112,23 +111,21 @@ impl World {
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadPages(_)
-            | ClientRequest::WritePages(_)
-            | ClientRequest::WritePagesFor(..)
-            | ClientRequest::OutcomesSoFar(_)
+            | ClientRequest::WritePages(..)
+            | ClientRequest::WritePages(..)
             | ClientRequest::LargestCollections
             | ClientRequest::Edit(_)
-            | ClientRequest::ListItems(_)
             | ClientRequest::ReadRun(_)
-            | ClientRequest::WriteRun(_)
-            | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
+            | ClientRequest::WriteRun(_) => panic!("{request:?}"),
         }
     }
 
     fn answer_admin(&mut self, view: &View, request: AdminRequest) -> Option<AdminAnswer> {
         Some(match request {
-            AdminRequest::Ring => {
-                AdminAnswer::Ring(RingReport { view: view.into(), r: 2, w: 2, sloppy: false })
-            }
+            AdminRequest::Ring => AdminAnswer::Ring(
+                RingReport { view: view.into(), r: 2, w: 2, sloppy: false },
+                ScopedDefaults { scope: Default::default(), quorum: [3, 2, 2] },
+            ),
             AdminRequest::Cluster => {
                 let state = MemberState::Follows { is_done: false, left: 7 };
                 let members = view.servers().unwrap().iter().map(|_| state.clone()).collect();
@@ -214,12 +211,12 @@ async fn an_operation_is_repeated_on_the_new_ring_under_its_old_name() {
 
         let world = world.borrow();
         let name = |request: &Request| match request {
-            Request::Client(ClientRequest::Put(put)) => Some(put.op),
+            Request::Client(ClientRequest::Put(put, _)) => Some(put.op),
             _ => None,
         };
         let names: BTreeSet<_> = world.heard.iter().filter_map(|(_, request, _)| name(request)).collect();
         assert_eq!(names.len(), 1, "the put keeps its name");
-        let puts = world.taken().into_iter().filter(|(_, request)| matches!(request, ClientRequest::Put(_)));
+        let puts = world.taken().into_iter().filter(|(_, request)| matches!(request, ClientRequest::Put(..)));
         assert_eq!(puts.count(), 1, "one server takes it");
     })
     .await;
@@ -299,8 +296,8 @@ async fn reads_ask_the_owners_that_stay_while_one_is_replaced() {
         client.put("k", "v").n(3).w(3).await.unwrap();
         let world = world.borrow();
         let numbers = |(port, request): (u16, &ClientRequest)| match request {
-            ClientRequest::Get(get) => Some((port, get.n, get.r)),
-            ClientRequest::Put(put) => Some((port, put.n, put.w)),
+            ClientRequest::Get(get, _) => Some((port, get.n, get.r)),
+            ClientRequest::Put(put, _) => Some((port, put.n, put.w)),
             _ => None,
         };
         let numbers: Vec<_> = world.taken().into_iter().filter_map(numbers).collect();

@@ -1,14 +1,11 @@
 //! The databases to which a credential is limited.
-//!
-//! A limit has the numbers that users say, so it follows the cluster's numbering as a Redis URL does. Two numbers may
-//! name the same keys, so access is decided by [`Keyspace`].
 
 use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::{self, NUMBER_MAX, NoDatabase, Numbering, QUORUM_KEYS, REDIS_DATABASES};
+use dkvs_core::numbering::{self, NUMBER_MAX, NoDatabase, QUORUM_KEYS, REDIS_DATABASES};
 use serde::{Deserialize, Serialize};
 
 /// One or more databases. The bits 0 to 31 stand for these numbers, and the bits from 32 on for 100 and above.
@@ -19,17 +16,16 @@ impl DatabaseLimit {
     /// The length of an encoded limit, in bytes.
     pub const LEN: usize = size_of::<u64>();
 
-    /// Whether one of its numbers names these keys.
+    /// Whether it has the database of these keys.
     #[must_use]
-    pub fn allows(self, keyspace: Keyspace, numbering: Numbering) -> bool {
-        self.numbers().any(|number| numbering.keyspace(number) == Some(keyspace))
+    pub fn allows(self, keyspace: Keyspace) -> bool {
+        self.allows_number(numbering::number(keyspace))
     }
 
-    /// Whether it has this number, or another one of the same keys.
+    /// Whether it has this database.
     #[must_use]
-    pub fn allows_number(self, number: u8, numbering: Numbering) -> bool {
+    pub fn allows_number(self, number: u8) -> bool {
         bit_of(number).is_some_and(|bit| self.0.get() & bit != 0)
-            || numbering.keyspace(number).is_some_and(|keyspace| self.allows(keyspace, numbering))
     }
 
     /// The text that refuses `what`, which lies outside the limit.
@@ -43,11 +39,10 @@ impl DatabaseLimit {
 
     /// Like [`refusal`](Self::refusal), for the keys of a database.
     #[must_use]
-    pub fn refusal_of(self, keyspace: Keyspace, numbering: Numbering) -> String {
-        match (keyspace, numbering.number(keyspace)) {
-            (Keyspace::Quorum, _) => self.refusal(format_args!("quorum keys (database {QUORUM_KEYS})")),
-            (_, Some(number)) => self.refusal(format_args!("database {number}")),
-            (_, None) => self.refusal("this database"),
+    pub fn refusal_of(self, keyspace: Keyspace) -> String {
+        match numbering::number(keyspace) {
+            QUORUM_KEYS => self.refusal(format_args!("quorum keys (database {QUORUM_KEYS})")),
+            number => self.refusal(format_args!("database {number}")),
         }
     }
 
@@ -117,7 +112,6 @@ impl fmt::Debug for DatabaseLimit {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::numbering::Db0;
 
     use super::*;
     use crate::{Credential, CredentialError, KEY_LEN, Keys, Role, Secrets};
@@ -149,15 +143,11 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_follows_the_numbering() {
-        let allowed = |numbering| {
-            Vec::from_iter((0..=u8::MAX).filter(|number| limit("0,1").allows_number(*number, numbering)))
-        };
-        assert_eq!(allowed(Numbering::Bundles), [0, 1]);
-        assert_eq!(allowed(Numbering::Undecided), [0, 1]);
-        assert_eq!(allowed(Numbering::Old(Db0::Quorum)), [0, 1, 100, 101]);
-        assert_eq!(allowed(Numbering::Old(Db0::Atomic)), [0, 1, 101, 116]);
-        assert_eq!(allowed(Numbering::Old(Db0::Bundle)), [0, 1, 16, 101]);
+    fn a_limit_allows_only_the_keys_of_its_numbers() {
+        let allowed = (0..=u8::MAX).filter(|number| {
+            numbering::keyspace(*number).is_some_and(|keyspace| limit("0,1,16,116").allows(keyspace))
+        });
+        assert_eq!(Vec::from_iter(allowed), [0, 1, 16, 116]);
     }
 
     #[test]

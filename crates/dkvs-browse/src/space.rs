@@ -1,15 +1,10 @@
 //! The spaces of keys, and the names and numbers by which users choose one.
 
-use std::time::Duration;
-
-use dkvs::{Client, Numbering};
+use dkvs::Client;
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::{self, LOW_NUMBERS, NoDatabase};
+use dkvs_core::numbering::{self, NoDatabase};
 use dkvs_driver::error::Error;
-use tokio::time::{Instant, timeout};
-
-/// The longest wait for a newer numbering.
-const REFRESH_TIME_MAX: Duration = Duration::from_millis(500);
+use tokio::time::Instant;
 
 /// A set of keys with names of their own. The same name may be in several spaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,27 +30,18 @@ impl Space {
         }
     }
 
-    /// The space of the database with this number. It asks a server if that depends on the cluster's numbering.
+    /// The space of the database with this number, if the cluster serves it.
     pub async fn numbered(client: &Client, number: u8) -> Result<Self, Error> {
-        if LOW_NUMBERS.contains(&number) {
-            // An idle client may have missed a renumbering.
-            let _is_latest = timeout(REFRESH_TIME_MAX, client.refresh()).await;
-            client.driver().with_registers(Instant::now() + client.timeout()).await?;
-        }
-        client
-            .numbering()
-            .keyspace(number)
-            .map(Self::from)
-            .ok_or_else(|| Error::Usage(NoDatabase.to_string()))
+        client.driver().keyspace(number, Instant::now() + client.timeout()).await.map(Self::from)
     }
 
     /// Undoes [`named`](Self::named).
     #[must_use]
-    pub fn name(self, numbering: Numbering) -> String {
+    pub fn name(self) -> String {
         match self {
             Self::Keys => "keys".into(),
             Self::Items => "items".into(),
-            Self::Database(db) => numbering.number_of_stored(db).to_string(),
+            Self::Database(db) => numbering::number_of_stored(db).to_string(),
         }
     }
 }

@@ -39,7 +39,6 @@ mod cluster;
 mod error;
 mod format;
 mod large;
-mod numbers;
 pub mod terminal;
 
 use std::time::SystemTime;
@@ -50,7 +49,6 @@ pub use self::{
     export::{Backup, Export},
     format::{Input, name_json},
     import::import,
-    numbers::old_numbers,
     redis::{ImportOptions, RedisServer, RedisUrl, TlsFiles, check_redis, export_redis, import_redis},
     restore::{Pass, Restore, Selection},
     verify::verify,

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::bundle::BundleLines;
 use crate::cluster::{UNKNOWN_TIME, names_in_words};
 use crate::error::Error;
-use crate::format::{Contents, Header, Holds, Input, Section, check_names};
+use crate::format::{Contents, Header, Holds, Input, Numbers, Section, check_names};
 use crate::large::Keep;
 use crate::terminal::{Progress, ago, counted, grouped, note, one_line};
 
@@ -156,7 +156,8 @@ impl Summary {
         let servers = &self.header.servers;
         let cluster =
             format!("{}: {}", counted(servers.len() as u64, "server"), one_line(&servers.join(", ")));
-        let old_numbering = self.header.numbering().filter(|numbering| numbering.is_old());
+        let old_mode =
+            self.header.redis_db0.as_ref().filter(|_| self.header.cluster_numbers() != Numbers::Present);
         let revoked = &self.header.revoked;
         let rows = [
             ("keys", keys),
@@ -167,10 +168,7 @@ impl Summary {
             ("bytes", Some(bytes)),
             ("cluster", (!servers.is_empty()).then_some(cluster)),
             ("revoked", (!revoked.is_empty()).then(|| names_in_words(revoked))),
-            (
-                "numbering",
-                old_numbering.map(|old| format!("old, with database 0 in the mode {}", old.name())),
-            ),
+            ("numbering", old_mode.map(|mode| format!("old, with database 0 in the mode {mode}"))),
         ];
         rows.into_iter().filter_map(|(name, text)| Some(vec![name.into(), text?])).collect()
     }

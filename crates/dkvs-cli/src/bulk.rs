@@ -147,9 +147,9 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
     let begun = Instant::now();
     let restore = until_ctrl_c(Box::pin(open_restore(op, common))).await?;
     let plan = restore.plan().await?;
-    let renumbers = restore.new_numbering().is_some();
+    let closes = restore.closes_low_numbers();
     let revoked = restore.new_revoked();
-    if op.dry_run || (plan.changes() == 0 && !renumbers && revoked.is_none()) {
+    if op.dry_run || (plan.changes() == 0 && !closes && revoked.is_none()) {
         let words = if op.dry_run {
             format!("dry run\n{}", restore.in_words(&plan))
         } else {
@@ -161,10 +161,10 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
     if can_ask || out.format() != Format::Json {
         note(&restore.in_words(&plan));
     }
-    if renumbers && role(common)? < Role::Admin {
+    if closes && role(common)? < Role::Admin {
         return Err(Failure::NotChanged(
-            "this restore changes the numbering of the Redis databases, which needs a credential with the role admin: \
-             make one with 'dkvs-server keygen --client NAME --role admin'"
+            "closing the Redis databases 0 to 15 needs a credential with the role admin. If all programs use the new \
+             numbers, add --new-numbers instead"
                 .into(),
         ));
     }
@@ -176,10 +176,10 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
         ask("restore").map(|()| Pass::Overwrite)?
     } else {
         let changes = plan.changes_in_words();
-        let numbering = if renumbers { ", and change the numbering of the Redis databases" } else { "" };
+        let closing = if closes { ", and close the Redis databases 0 to 15" } else { "" };
         let revoked = revoked.map(|names| format!(", and revoke {names}")).unwrap_or_default();
         return Err(Failure::NotChanged(format!(
-            "this would {changes}{numbering}{revoked}. Nothing was changed. Add --yes if you are sure"
+            "this would {changes}{closing}{revoked}. Nothing was changed. Add --yes if you are sure"
         )));
     };
     let begun = Instant::now();
@@ -205,7 +205,12 @@ async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failur
                 .into(),
         ));
     }
-    let selection = Selection { prefix, names: op.names.iter().cloned().collect(), number };
+    let selection = Selection {
+        prefix,
+        names: op.names.iter().cloned().collect(),
+        number,
+        has_new_numbers: op.new_numbers,
+    };
     Restore::open(open_input(&op.file)?, selection, open_strict(common)).await
 }
 

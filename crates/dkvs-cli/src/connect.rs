@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs::{
-    Client, ClientConfig, Context, Durability, Get, Keys, MergingKey, Numbering, OwnerReport, Put, Quorum,
-    QuorumKind, ServerList, servers,
+    Client, ClientConfig, Context, Durability, Get, Keys, MergingKey, OwnerReport, Put, Quorum, QuorumKind,
+    ServerList, servers,
 };
 use dkvs_browse::Space;
 use dkvs_bulk::terminal::{check_path, counted, note};
@@ -25,7 +25,6 @@ use dkvs_core::ring::servers::{ServerEntry, ServerName};
 
 use crate::args::Common;
 use crate::credential;
-use crate::elsewhere::learn_numbering;
 use crate::failure::{Failure, READS_CROSS};
 
 const SERVERS_TXT: &str = "servers.txt";
@@ -161,19 +160,13 @@ pub(crate) fn require_all_databases(common: &Common, what: &str) -> Result<(), F
 }
 
 /// Fails if the credential's limit leaves out `space`. Otherwise every server would refuse, and appear to be down.
-pub(crate) async fn require_space(common: &Common, client: &Client, space: Space) -> Result<(), Failure> {
+pub(crate) fn require_space(common: &Common, space: Space) -> Result<(), Failure> {
     let Some(limit) = config_with_credential(common)?.endpoint.keys.own().limit() else { return Ok(()) };
     let keyspace = match space {
         Space::Keys | Space::Items => Keyspace::Quorum,
         Space::Database(db) => Keyspace::stored(db),
     };
-    learn_numbering(client, client.timeout()).await;
-    let numbering = client.numbering();
-    // Without the numbering, only the servers can tell what the limit covers.
-    if numbering == Numbering::Undecided || limit.allows(keyspace, numbering) {
-        return Ok(());
-    }
-    Err(Failure::NotChanged(limit.refusal_of(keyspace, numbering)))
+    if limit.allows(keyspace) { Ok(()) } else { Err(Failure::NotChanged(limit.refusal_of(keyspace))) }
 }
 
 /// Fails unless the credential has the role `admin`. Otherwise every server would refuse, and appear to be down.

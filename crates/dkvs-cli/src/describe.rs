@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use dkvs::Numbering;
 use dkvs::register::BUNDLES;
 use dkvs_browse::{KeyKind, Space, Summary};
 use dkvs_bulk::terminal::{counted, escaped, grouped, shell_word};
@@ -15,9 +14,9 @@ use crate::credential;
 const ELEMENTS_MAX: u64 = 100;
 
 /// A sentence about the key, and the command on a line of its own.
-pub(crate) fn description(space: Space, summary: &Summary, numbering: Numbering, common: &Common) -> String {
-    let sentence = format!("\"{}\" is {}", escaped(&summary.key), identity(space, summary, numbering));
-    match read_command(space, summary, numbering, common) {
+pub(crate) fn description(space: Space, summary: &Summary, common: &Common) -> String {
+    let sentence = format!("\"{}\" is {}", escaped(&summary.key), identity(space, summary));
+    match read_command(space, summary, common) {
         Some(command) if command.starts_with("redis-cli") => {
             format!("{sentence}. Read it with:\n  {command}{}", needs_of_redis_cli(common))
         }
@@ -40,12 +39,7 @@ fn needs_of_redis_cli(common: &Common) -> String {
 
 /// The command that reads the key. `None` if the key is unreadable. The key comes from a command line, so it has no
 /// zero byte.
-pub(crate) fn read_command(
-    space: Space,
-    summary: &Summary,
-    numbering: Numbering,
-    common: &Common,
-) -> Option<String> {
+pub(crate) fn read_command(space: Space, summary: &Summary, common: &Common) -> Option<String> {
     let Summary { key, kind, .. } = summary;
     let is_large = summary.has_more || summary.count.is_some_and(|count| count > ELEMENTS_MAX);
     let operation = match (space, kind) {
@@ -58,11 +52,7 @@ pub(crate) fn read_command(
         (Space::Items, _) if is_large => format!("item range --limit {ELEMENTS_MAX}"),
         (Space::Items, _) => "item range".into(),
         (Space::Database(db), _) if BUNDLES.contains(&db) || is_large || *kind == KeyKind::Stream => {
-            return Some(format!(
-                "redis-cli -n {} {}",
-                space.name(numbering),
-                redis_read(*kind, key, is_large)
-            ));
+            return Some(format!("redis-cli -n {} {}", space.name(), redis_read(*kind, key, is_large)));
         }
         (Space::Database(db), _) => format!("register get --db {db}"),
     };
@@ -70,11 +60,11 @@ pub(crate) fn read_command(
 }
 
 /// The command that lists the keys of a space.
-pub(crate) fn list_command(space: Space, prefix: &[u8], numbering: Numbering, common: &Common) -> String {
+pub(crate) fn list_command(space: Space, prefix: &[u8], common: &Common) -> String {
     let operation = match space {
         Space::Keys => "keys".into(),
         Space::Items => "keys --partitions".into(),
-        Space::Database(_) => format!("keys --db {}", space.name(numbering)),
+        Space::Database(_) => format!("keys --db {}", space.name()),
     };
     if prefix.is_empty() {
         format!("{} {operation}", program(common))
@@ -119,7 +109,7 @@ fn redis_read(kind: KeyKind, key: &[u8], is_large: bool) -> String {
 }
 
 /// Describes a key, such as `a hash in database 2, with 3 fields`.
-fn identity(space: Space, summary: &Summary, numbering: Numbering) -> String {
+fn identity(space: Space, summary: &Summary) -> String {
     let kind = summary.kind;
     let noun = match kind {
         KeyKind::String if space == Space::Keys => "quorum key",
@@ -139,12 +129,9 @@ fn identity(space: Space, summary: &Summary, numbering: Numbering) -> String {
         Space::Keys if merges(kind) => " that merges".into(),
         Space::Keys | Space::Items => String::new(),
         Space::Database(db) if BUNDLES.contains(&db) => {
-            format!(" in the bundle of database {}", space.name(numbering))
+            format!(" in the bundle of database {}", space.name())
         }
-        Space::Database(db) => match numbering.number_of_stored(db) {
-            number if number == db => format!(" in database {number}"),
-            number => format!(" in database {number} (namespace {db})"),
-        },
+        Space::Database(db) => format!(" in database {} (namespace {db})", space.name()),
     };
     let content = content(summary).map(|content| format!(", with {content}")).unwrap_or_default();
     format!("a {noun}{place}{content}")

@@ -34,7 +34,6 @@ const COUNTS_TIME_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct Namesakes {
     found: Vec<(Space, Summary)>,
-    numbering: Numbering,
     /// Whether each space that was searched has answered.
     pub(crate) is_complete: bool,
 }
@@ -57,7 +56,7 @@ impl Namesakes {
     async fn nearby(client: &Client, key: &Bytes) -> Self {
         let time = brief_search_time(client);
         learn_numbering(client, time).await;
-        let db0 = client.numbering().keyspace(0).map(Space::from).filter(|space| *space != Space::Keys);
+        let db0 = client.numbering().served(0).map(Space::from);
         Self::search(client, key, &Vec::from_iter([Space::Items].into_iter().chain(db0)), time).await
     }
 
@@ -66,7 +65,7 @@ impl Namesakes {
             timeout(time, dkvs_browse::Browser::new(client, *space).summary(key.clone())).await
         };
         let answers = join_all(spaces.iter().map(ask)).await;
-        let mut namesakes = Self { found: Vec::new(), numbering: client.numbering(), is_complete: true };
+        let mut namesakes = Self { found: Vec::new(), is_complete: true };
         for (space, answer) in spaces.iter().zip(answers) {
             match answer {
                 // The read has found only deleted items, and has not reached the end.
@@ -104,19 +103,16 @@ impl Namesakes {
     pub(crate) fn json(&self, common: &Common) -> Vec<Json> {
         let object = |(space, summary): &(Space, Summary)| {
             let mut object = json!(SummaryJson::of(summary));
-            object["space"] = space.name(self.numbering).into();
-            object["command"] = read_command(*space, summary, self.numbering, common).into();
+            object["space"] = space.name().into();
+            object["command"] = read_command(*space, summary, common).into();
             object
         };
         self.found.iter().map(object).collect()
     }
 
     fn hint(&self, common: &Common) -> String {
-        let hints: Vec<_> = self
-            .found
-            .iter()
-            .map(|(space, summary)| description(*space, summary, self.numbering, common))
-            .collect();
+        let hints: Vec<_> =
+            self.found.iter().map(|(space, summary)| description(*space, summary, common)).collect();
         hints.join("\n")
     }
 }
@@ -208,7 +204,7 @@ pub(crate) async fn note_other_spaces(
     };
     let command_if_used = async |space| {
         let first = timeout(time, dkvs_browse::Browser::new(client, space).names().next()).await;
-        matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, client.numbering(), common))
+        matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, common))
     };
     let others =
         spaces_in_use(client, search_time(client)).await.into_iter().filter(|space| *space != listed);
@@ -228,7 +224,7 @@ async fn spaces_in_use(client: &Client, numbering_time: Duration) -> Vec<Space> 
 }
 
 /// A client that has its ring from a file may not know the numbering yet.
-pub(crate) async fn learn_numbering(client: &Client, time: Duration) {
+async fn learn_numbering(client: &Client, time: Duration) {
     if client.numbering() == Numbering::Undecided {
         let _is_latest = timeout(time, client.refresh()).await;
     }

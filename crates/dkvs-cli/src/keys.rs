@@ -46,7 +46,7 @@ pub(crate) async fn run(op: &KeysOp, common: &Common, out: &mut Output<impl Writ
     let (cluster, space) = connect::Cluster::open_for(common, op.db).await?;
     let cluster = Cluster::from(cluster);
     let space = if op.partitions { Space::Items } else { space };
-    connect::require_space(common, &cluster.client, space).await?;
+    connect::require_space(common, space)?;
     let prefix = op.prefix.clone().unwrap_or_default();
     let mut lister = Lister { cluster: &cluster, space, prefix, only_count: op.count, found: 0, out };
     match space {

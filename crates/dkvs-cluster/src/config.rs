@@ -9,13 +9,11 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::Eviction;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::view::Wish;
-use dkvs_core::numbering::Numbering;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::{Ring, ServerIndex};
 use dkvs_net::{Addresses, EndpointConfig};
 use dkvs_proto::PROTOCOL;
-use dkvs_proto::message::admin::OldNumbers;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use dkvs_replica::{SiblingLimits, WallClock};
 use dkvs_storage::Durability;
@@ -88,10 +86,8 @@ pub struct ServerConfig {
     /// Caps the bytes of one sorted run in anti-entropy, which the peer's send window also limits. Only tests change
     /// it.
     pub run_len_max: usize,
-    /// The numbering of the Redis databases that this server's data has. It counts only until the servers have met.
-    pub numbering: Numbering,
-    /// Tells what the Redis front end of the process does with the old numbering.
-    pub old_numbers: Arc<dyn Fn() -> OldNumbers + Send + Sync>,
+    /// Whether a release before 0.6.0 has written this server's data. It counts only until the servers have met.
+    pub has_old_numbers: bool,
     /// Which stored data may be evicted, and its budget.
     pub eviction: Eviction,
     /// Counts the keys that the servers of the process have evicted, for its Redis front end.
@@ -159,8 +155,7 @@ impl ServerConfig {
             page_limits: PageLimits::default(),
             change_log_len_max: 4_096,
             run_len_max: usize::MAX,
-            numbering: Numbering::Bundles,
-            old_numbers: Arc::new(OldNumbers::default),
+            has_old_numbers: false,
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),
             refused_commands: Arc::new(Vec::new),
@@ -176,7 +171,7 @@ impl ServerConfig {
     }
 
     pub(crate) fn wish(&self) -> Wish {
-        Wish { protocol: self.protocol, numbering: self.numbering }
+        Wish { protocol: self.protocol, is_new: !self.has_old_numbers }
     }
 }
 

@@ -66,7 +66,7 @@ pub enum Command {
     Collection(CollectionCommand),
     /// A Redis command for the bits of a string.
     Bits(BitCommand),
-    /// Only clients before 0.5.0 send it, and servers refuse it. It keeps the numbers of the others.
+    /// No client sends it any more. It keeps the numbers of the others.
     FetchTimed,
     /// A command for a lock with a queue.
     Lock(LockCommand),

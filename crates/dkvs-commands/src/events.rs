@@ -2,7 +2,6 @@
 
 use std::fmt::{self, Write};
 
-use dkvs_core::numbering::Numbering;
 use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
@@ -13,8 +12,8 @@ const LETTERS: &str = "g$lshzxetdnKE";
 /// The classes that the letter `A` abbreviates: all before `n`.
 const ALL_CLASSES: &str = "g$lshzxetd";
 
-/// Set if the flags were set through database 0. It matters only while that is another name for database 16.
-const DB0_BIT: u16 = 1 << 15;
+/// The bits of the letters. Release 0.6.0 has stored another one, which means nothing now.
+const LETTER_BITS: u16 = (1 << LETTERS.len()) - 1;
 
 /// What has happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,13 +59,6 @@ impl EventFlags {
         Some(Self(bits))
     }
 
-    /// The same letters, for a bundle whose channels shall have the number `db`.
-    #[must_use]
-    pub fn set_through(self, db: u8) -> Self {
-        let letters = self.0 & !DB0_BIT;
-        Self(if db == 0 && letters != 0 { letters | DB0_BIT } else { letters })
-    }
-
     /// The flags of a bundle whose register has this value.
     #[must_use]
     pub fn of(bundle: Option<&Value>) -> Self {
@@ -85,18 +77,8 @@ impl EventFlags {
         LETTERS.find(letter).is_some_and(|bit| self.0 & 1 << bit != 0)
     }
 
-    /// The database in the names of the channels of the bundle that is stored as `bundle`. A bundle with two numbers
-    /// has its flags under the one through which they were set.
-    #[must_use]
-    pub fn channel_db(self, bundle: u8, numbering: Numbering) -> u8 {
-        match numbering.number_of_stored(bundle) {
-            0 if numbering.is_old() && self.0 & DB0_BIT == 0 => bundle,
-            number => number,
-        }
-    }
-
     pub(crate) fn from_bits(bits: u16) -> Self {
-        Self(bits)
+        Self(bits & LETTER_BITS)
     }
 
     pub(crate) fn bits(self) -> u16 {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::causal::hlc::WallMs;
 use crate::keyspace::Keyspace;
-use crate::numbering::{self, LOW_NUMBERS, Numbering};
+use crate::numbering::{self, ClosedDatabase, Numbering};
 
 /// Keys whose values may be deleted before they expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,26 +44,23 @@ pub struct EvictionGoal {
 pub struct CacheError;
 
 impl Eviction {
-    /// The keys of the caches. A number that names nothing yet is left out.
-    pub fn keyspaces(&self, numbering: Numbering) -> impl Iterator<Item = Keyspace> {
-        self.caches.iter().filter_map(move |cache| match cache {
+    /// The keys of the caches.
+    pub fn keyspaces(&self) -> impl Iterator<Item = Keyspace> {
+        self.caches.iter().filter_map(|cache| match cache {
             Cache::QuorumKeys => Some(Keyspace::Quorum),
-            Cache::Database(number) => numbering.keyspace(*number),
+            Cache::Database(number) => numbering::keyspace(*number),
         })
     }
 
     /// Whether values of these keys may be evicted.
     #[must_use]
-    pub fn covers(&self, keyspace: Keyspace, numbering: Numbering) -> bool {
-        self.keyspaces(numbering).any(|cache| cache == keyspace)
+    pub fn covers(&self, keyspace: Keyspace) -> bool {
+        self.keyspaces().any(|cache| cache == keyspace)
     }
 
-    /// Whether another numbering would make other keys a cache.
-    #[must_use]
-    pub fn has_low_numbers(&self) -> bool {
-        self.caches
-            .iter()
-            .any(|cache| matches!(cache, Cache::Database(number) if LOW_NUMBERS.contains(number)))
+    /// Fails if a cache is a closed database. Its number would later name the keys of another application.
+    pub fn check_open(&self, numbering: Numbering) -> Result<(), ClosedDatabase> {
+        self.keyspaces().try_for_each(|cache| numbering.check(cache))
     }
 }
 

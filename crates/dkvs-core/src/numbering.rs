@@ -8,14 +8,12 @@
 //! | 101 to 115 | the registers of the namespaces 1 to 15 | 1 to 15 |
 //! | 116 | the registers of the namespace 0 | 0 |
 //!
-//! A cluster that a release before 0.6.0 has founded keeps the *old numbering* until its operator ends it. There 1 to
-//! 15 are the registers of these namespaces, and 0 depends on a [mode](Db0). All other numbers mean the same in every
-//! cluster.
+//! A number means the same in every cluster. But a release before 0.6.0 had quorum keys and registers under 0 to 15. A
+//! cluster that it has founded keeps these numbers *closed* until its operator opens them, so that a forgotten program
+//! gets errors, and not an empty database.
 
 use std::fmt;
 use std::ops::Range;
-
-use serde::{Deserialize, Serialize};
 
 use crate::keyspace::Keyspace;
 use crate::limits::DATABASES;
@@ -24,7 +22,7 @@ use crate::register::bundle::{BUNDLES, is_bundle};
 /// The databases that a Redis client knows of.
 pub const REDIS_DATABASES: Range<u8> = 0..FIRST_STORED_LOW;
 
-/// The numbers whose meaning depends on the numbering.
+/// The numbers that may be closed.
 pub const LOW_NUMBERS: Range<u8> = 0..DATABASES;
 
 /// The database of the quorum keys.
@@ -36,27 +34,35 @@ pub const NUMBER_MAX: u8 = QUORUM_KEYS + DATABASES;
 /// The number under which the cluster stores the bundle of database 0.
 const FIRST_STORED_LOW: u8 = BUNDLES.end - DATABASES;
 
-/// What the databases 0 to 15 of a cluster hold.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Whether a cluster serves the databases 0 to 15.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Numbering {
-    /// The servers have not met yet, so these numbers name nothing.
-    #[default]
+    /// Not yet, because the servers have not met.
     Undecided,
-    /// Each is a bundle.
+    /// Yes, and each is a bundle.
     Bundles,
-    /// The old numbering, with this mode of database 0.
-    Old(Db0),
+    /// No, because its programs may still expect other keys there.
+    Closed,
 }
 
-/// What database 0 holds in the old numbering.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Db0 {
-    /// Quorum keys.
-    Quorum,
-    /// The registers of the namespace 0.
-    Atomic,
-    /// The keys of database 16.
-    Bundle,
+/// A database from 0 to 15 that the cluster does not serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct ClosedDatabase(pub u8);
+
+impl fmt::Display for ClosedDatabase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self(number) = self;
+        write!(f, "database {number} is closed, because this cluster's data is from before DKVS 0.6.0. ")?;
+        write!(f, "Its keys are in database {}", QUORUM_KEYS + number)?;
+        if *number == 0 {
+            write!(
+                f,
+                ", or in {NUMBER_MAX} if redis_db0 was atomic, or in {} if it was bundle",
+                BUNDLES.start
+            )?;
+        }
+        write!(f, ". 'dkvs-client cluster renumber' opens 0 to 15 as new, empty databases")
+    }
 }
 
 /// A number that names no database.
@@ -73,7 +79,7 @@ impl fmt::Display for NoNamespace {
         write!(f, "the namespace of a register is from 0 to {}", DATABASES - 1)?;
         let Some(number) = self.0 else { return Ok(()) };
         write!(f, ", not {number}")?;
-        match Numbering::Bundles.keyspace(number) {
+        match keyspace(number) {
             Some(Keyspace::Registers(db)) => write!(f, ". For database {number}, give the namespace {db}"),
             Some(Keyspace::Bundle(_)) => {
                 write!(
@@ -101,90 +107,84 @@ pub fn parse(text: &str) -> Result<u8, NoDatabase> {
 /// Whether this number names a database.
 #[must_use]
 pub fn is_database(number: u8) -> bool {
-    Numbering::Bundles.keyspace(number).is_some()
+    keyspace(number).is_some()
+}
+
+/// The keys of a database.
+#[must_use]
+#[inline]
+pub fn keyspace(number: u8) -> Option<Keyspace> {
+    Some(match number {
+        ..DATABASES => Keyspace::Bundle(FIRST_STORED_LOW + number),
+        DATABASES..FIRST_STORED_LOW => Keyspace::Bundle(number),
+        QUORUM_KEYS => Keyspace::Quorum,
+        NUMBER_MAX => Keyspace::Registers(0),
+        _ if (QUORUM_KEYS..NUMBER_MAX).contains(&number) => Keyspace::Registers(number - QUORUM_KEYS),
+        _ => return None,
+    })
+}
+
+/// Undoes [`keyspace`].
+#[must_use]
+pub fn number(keyspace: Keyspace) -> u8 {
+    match keyspace {
+        Keyspace::Quorum => QUORUM_KEYS,
+        Keyspace::Registers(0) => NUMBER_MAX,
+        Keyspace::Registers(namespace) => QUORUM_KEYS.saturating_add(namespace),
+        Keyspace::Bundle(stored) => stored % FIRST_STORED_LOW,
+    }
+}
+
+/// The number of the registers or the bundle that the cluster stores as `db`.
+#[must_use]
+pub fn number_of_stored(db: u8) -> u8 {
+    number(Keyspace::stored(db))
+}
+
+/// The database and the key to show for the name of a register. The key of a bundle's register is shown as empty.
+#[must_use]
+pub fn shown(name: &[u8]) -> (u8, &[u8]) {
+    let (db, key) = name.split_first().unwrap_or((&0, &[]));
+    (number_of_stored(*db), if is_bundle(name) { &[] } else { key })
 }
 
 impl Numbering {
-    /// The keys of a database.
+    /// Fails if the cluster does not serve these keys.
+    #[inline]
+    pub fn check(self, keyspace: Keyspace) -> Result<(), ClosedDatabase> {
+        let number = number(keyspace);
+        if self == Self::Bundles || !LOW_NUMBERS.contains(&number) {
+            Ok(())
+        } else {
+            Err(ClosedDatabase(number))
+        }
+    }
+
+    /// The keys of a database, if the cluster serves it.
     #[must_use]
     #[inline]
-    pub fn keyspace(self, number: u8) -> Option<Keyspace> {
-        Some(match (number, self) {
-            (QUORUM_KEYS, _) | (0, Self::Old(Db0::Quorum)) => Keyspace::Quorum,
-            (NUMBER_MAX, _) | (0, Self::Old(Db0::Atomic)) => Keyspace::Registers(0),
-            (0, Self::Old(Db0::Bundle)) => Keyspace::Bundle(BUNDLES.start),
-            (..DATABASES, Self::Old(_)) => Keyspace::Registers(number),
-            (..DATABASES, Self::Bundles) => Keyspace::Bundle(FIRST_STORED_LOW + number),
-            (DATABASES..FIRST_STORED_LOW, _) => Keyspace::Bundle(number),
-            (QUORUM_KEYS..NUMBER_MAX, _) => Keyspace::Registers(number - QUORUM_KEYS),
-            _ => return None,
-        })
+    pub fn served(self, number: u8) -> Option<Keyspace> {
+        keyspace(number).filter(|keyspace| self.check(*keyspace).is_ok())
     }
 
-    /// The lowest number of these keys. Only the bundles of the databases 0 to 15 may have none.
-    #[must_use]
-    pub fn number(self, keyspace: Keyspace) -> Option<u8> {
-        (0..=NUMBER_MAX).find(|number| self.keyspace(*number) == Some(keyspace))
-    }
-
-    /// The number to show for the registers or the bundle that the cluster stores as `db`. It never fails, because a
-    /// bundle without a number is empty, or a newer view has given it one.
-    #[must_use]
-    pub fn number_of_stored(self, db: u8) -> u8 {
-        self.number(Keyspace::stored(db)).unwrap_or(db.saturating_sub(FIRST_STORED_LOW))
-    }
-
-    /// The database and the key to show for the name of a register. The key of a bundle's register is shown as empty.
-    #[must_use]
-    pub fn shown(self, name: &[u8]) -> (u8, &[u8]) {
-        let (db, key) = name.split_first().unwrap_or((&0, &[]));
-        (self.number_of_stored(*db), if is_bundle(name) { &[] } else { key })
-    }
-
-    /// Each keyspace that has a number, once, in the order of these numbers.
+    /// The databases that the cluster serves, in the order of their numbers.
     pub fn databases(self) -> impl Iterator<Item = (u8, Keyspace)> {
-        let all = (0..=NUMBER_MAX).filter_map(move |number| Some((number, self.keyspace(number)?)));
-        all.filter(move |(number, keyspace)| self.number(*keyspace) == Some(*number))
+        (0..=NUMBER_MAX).filter_map(move |number| Some((number, self.served(number)?)))
     }
 
-    /// The numbers under which the bundles in use are stored. Servers of protocol 18 refuse the others.
+    /// The numbers under which the cluster stores the bundles that it serves.
     #[must_use]
     pub fn stored_bundles(self) -> Range<u8> {
         if self == Self::Bundles { BUNDLES } else { BUNDLES.start..FIRST_STORED_LOW }
     }
 
-    /// Whether this is the old numbering.
-    #[must_use]
-    pub fn is_old(self) -> bool {
-        matches!(self, Self::Old(_))
-    }
-
-    /// What database 0 holds, in JSON and in backups: `own` for a bundle of its own, or else the old mode.
+    /// The value of `redis_db0` in JSON and in backups.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Undecided => "undecided",
             Self::Bundles => "own",
-            Self::Old(db0) => db0.name(),
-        }
-    }
-
-    /// Undoes [`name`](Self::name).
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        let old = [Db0::Quorum, Db0::Atomic, Db0::Bundle].map(Self::Old);
-        [Self::Undecided, Self::Bundles].into_iter().chain(old).find(|numbering| numbering.name() == name)
-    }
-}
-
-impl Db0 {
-    /// The mode's name.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Quorum => "quorum",
-            Self::Atomic => "atomic",
-            Self::Bundle => "bundle",
+            Self::Closed => "closed",
         }
     }
 }

@@ -11,7 +11,7 @@ use dkvs_auth::{DatabaseLimit, Role, client_name};
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerName;
 
-use crate::config::{CacheName, Config, Db0Mode, DurabilityLevel, LogFormat, TlsChoice};
+use crate::config::{CacheName, Config, DurabilityLevel, LogFormat, TlsChoice};
 use crate::environment;
 use crate::plan::PlanOptions;
 
@@ -297,10 +297,6 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) redis: Option<String>,
 
-    /// What Redis database 0 was under release 0.5.0. The data directory of that release records it
-    #[arg(long, value_enum, value_name = "KIND", hide = true)]
-    pub(crate) redis_db0: Option<Db0Mode>,
-
     /// Let the keys of database 100 that match this pattern, such as 'rate:*', be counters, hashes and sets that merge;
     /// can be repeated
     #[arg(long, value_name = "PATTERN", help_heading = "Front ends")]
@@ -358,7 +354,6 @@ impl Flags {
         set_option(&mut config.tls_key, self.tls_key.as_ref());
         set_option(&mut config.tls, self.tls.as_ref());
         set_option(&mut config.redis, self.redis.as_ref());
-        set_option(&mut config.redis_db0, self.redis_db0.as_ref());
         set(&mut config.redis_master_name, self.redis_master_name.as_ref());
         set_option(&mut config.redis_announce, self.redis_announce.as_ref());
         set_option(&mut config.http, self.http.as_ref());
@@ -558,7 +553,6 @@ mod tests {
             (&["--listen", "0.0.0.0:1"], "--listen is for one server"),
             (&["--insecure"], "--insecure is for one server"),
             (&["--durability", "fsnyc"], "[possible values: fsync, interval, memory]"),
-            (&["--redis-db0", "on"], "[possible values: quorum, atomic, bundle]"),
             (&["--log-format", "xml"], "[possible values: human, json]"),
         ];
         for (arguments, expected) in table {

@@ -13,7 +13,6 @@ use clap::ValueEnum;
 use dkvs_cluster::SiblingLimits;
 use dkvs_core::eviction::{Cache, CacheError};
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
-use dkvs_core::numbering::Db0;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::text;
 use dkvs_net::EndpointConfig;
@@ -48,7 +47,6 @@ pub(crate) struct Config {
     pub(crate) http: Option<String>,
     pub(crate) http_hosts: Vec<String>,
     pub(crate) front_end_threads: Option<usize>,
-    pub(crate) redis_db0: Option<Db0Mode>,
     pub(crate) redis_merge_keys: Vec<String>,
     pub(crate) redis_master_name: String,
     pub(crate) redis_cluster: bool,
@@ -138,25 +136,6 @@ impl TryFrom<toml::Value> for CacheName {
     }
 }
 
-/// `redis_db0` of release 0.5.0. It tells the migration of a data directory what Redis database 0 was.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Db0Mode {
-    Quorum,
-    Atomic,
-    Bundle,
-}
-
-impl From<Db0Mode> for Db0 {
-    fn from(mode: Db0Mode) -> Self {
-        match mode {
-            Db0Mode::Quorum => Self::Quorum,
-            Db0Mode::Atomic => Self::Atomic,
-            Db0Mode::Bundle => Self::Bundle,
-        }
-    }
-}
-
 /// `tls`: the operator's consent to unencrypted front ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -198,7 +177,6 @@ impl Default for Config {
             http: None,
             http_hosts: Vec::new(),
             front_end_threads: None,
-            redis_db0: None,
             redis_merge_keys: Vec::new(),
             redis_master_name: redis.master_name,
             redis_cluster: redis.is_cluster,
@@ -403,8 +381,7 @@ mod tests {
 
         let message = error("no_such_key = 1");
         let (_, known) = message.split_once("known are ").unwrap();
-        // `redis_db0` is only for the data of an earlier release, so the file does not offer it.
-        for key in known.split(", ").filter(|key| *key != "redis_db0") {
+        for key in known.split(", ") {
             let lines = uncommented.lines().filter(|line| line.starts_with(&format!("{key} = "))).count();
             assert_eq!(lines, 1, "{key} must be in configs/dkvs.toml once");
         }

@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, Numbering, ServerName};
+use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_driver::absence::Absences;
 use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_driver::register::PageMemory;
@@ -72,8 +72,6 @@ pub(crate) struct OwnServer {
     pub(crate) latest_clock: WallClock,
     /// The addresses of the other servers, as this server knows them.
     pub(crate) addresses: Addresses,
-    /// The numbering of the Redis databases that its data directory began with.
-    pub(crate) numbering: Numbering,
 }
 
 /// What a front end needs to start.
@@ -245,7 +243,7 @@ impl Ports {
             ..EndpointConfig::default()
         };
         let value_len_max = settings.config.value_len_max;
-        let redis = redis_settings(settings, is_local, servers[0].numbering);
+        let redis = redis_settings(settings, is_local);
         let mut other_metrics: Vec<Arc<dyn Source>> = vec![Arc::new(stderr::Metrics)];
         if has_redis {
             other_metrics.push(redis.metrics.clone());
@@ -329,7 +327,7 @@ impl Drop for FrontEnd {
 
 /// The configuration of the Redis front end. `FLUSHALL` is allowed by default only in a local cluster, which is meant
 /// for experiments.
-fn redis_settings(settings: &Settings, is_local: bool, numbering: Numbering) -> dkvs_redis::Config {
+fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
     let config = &settings.config;
     dkvs_redis::Config {
         credentials: settings.keys().clone(),
@@ -339,7 +337,6 @@ fn redis_settings(settings: &Settings, is_local: bool, numbering: Numbering) -> 
         request_bytes_max: settings.shares.redis_request_bytes_max,
         reply_bytes_max: settings.shares.redis_reply_bytes_max,
         flush: config.redis_flush.or(is_local.then_some(true)),
-        numbering,
         merge_keys: config.redis_merge_keys.clone(),
         eviction: settings.eviction.clone(),
         evicted_keys: settings.evicted_keys.clone(),

@@ -83,14 +83,13 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
     // The ring id 0 is a placeholder: a server answers a health request whatever ring it names.
     let Answer::Admin(AdminAnswer::Health(health)) = ask(AdminRequest::health(RingId::from_bits(0))).await?
     else {
-        bail!("{address} does not tell its health: it may run an older release");
+        bail!("{address} does not tell its health");
     };
     ensure!(health.state.is_ready(), "{}", health.describe(address));
     // A server that still waits for its cluster is already in the state "filling" (receiving its data), which counts as
     // ready. So the check also requires that it reports a ring.
     let answer = ask(AdminRequest::Ring).await?;
-    let has_ring = matches!(answer, Answer::Admin(AdminAnswer::Ring(_)))
-        || matches!(answer, Answer::Admin(AdminAnswer::Refused(refusal)) if refusal.needs_datacenters());
+    let has_ring = matches!(answer, Answer::Admin(AdminAnswer::Ring(..)));
     ensure!(has_ring, "{address} has not joined its cluster yet");
     Ok(health.state)
 }

@@ -183,12 +183,7 @@ async fn open_all(
     let Some(store) = &settings.store else { return Ok(servers.iter().map(|_| Data::Memory).collect()) };
     let mut opening = JoinSet::new();
     for (index, entry) in servers.iter().enumerate() {
-        let opened = Data::open(
-            directory(&entry.name),
-            entry.name.ring_text(),
-            store.clone(),
-            settings.config.redis_db0,
-        );
+        let opened = Data::open(directory(&entry.name), entry.name.ring_text(), store.clone());
         opening.spawn(async move { anyhow::Ok((index, opened.await?)) });
     }
     let mut data = Vec::new();

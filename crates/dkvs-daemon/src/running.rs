@@ -11,7 +11,6 @@ use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
 use dkvs_core::membership::view::View;
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Addresses, Bound};
 use dkvs_storage::{DataDir, DataDirError, DiskConfig, DiskStore, DynStore, MemoryStore, Start, Store};
@@ -19,7 +18,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::advice::{store_advice, with_advice, with_migration_advice, with_store_advice};
 use crate::banner::Banner;
-use crate::config::{Db0Mode, millis};
+use crate::config::millis;
 use crate::front_ends::{FrontEnds, OwnServer};
 use crate::notify;
 use crate::reload::Reload;
@@ -31,33 +30,19 @@ pub(crate) enum Data {
         dir: DataDir,
         store: DiskStore,
         start: Start,
-        /// The numbering of the Redis databases that the directory began with.
-        numbering: Numbering,
     },
     /// In memory, lost when the process ends.
     Memory,
 }
 
 impl Data {
-    /// Opens the directory at `path` for the server called `owner`, and the store in it. `db0` is the setting
-    /// `redis_db0`, which counts only for the directory of an earlier release.
-    pub(crate) async fn open(
-        path: PathBuf,
-        owner: String,
-        config: DiskConfig,
-        db0: Option<Db0Mode>,
-    ) -> anyhow::Result<Self> {
+    /// Opens the directory at `path` for the server called `owner`, and the store in it.
+    pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig) -> anyhow::Result<Self> {
         // Opening runs on a blocking thread, because replaying the WAL may take a second.
-        let db0 = db0.map(Into::into);
-        spawn_blocking(move || Self::open_blocking(&path, &owner, &config, db0)).await?
+        spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await?
     }
 
-    fn open_blocking(
-        path: &Path,
-        owner: &str,
-        config: &DiskConfig,
-        db0: Option<Db0>,
-    ) -> anyhow::Result<Self> {
+    fn open_blocking(path: &Path, owner: &str, config: &DiskConfig) -> anyhow::Result<Self> {
         let began = Instant::now();
         let (dir, store, start) = match DataDir::open(path, owner) {
             Ok((dir, start)) => {
@@ -65,8 +50,7 @@ impl Data {
                 (dir, store, start)
             }
             Err(DataDirError::OlderFormat { .. }) => {
-                dkvs_migrate::migrate(path, owner, config, db0.unwrap_or(Db0::Quorum))
-                    .map_err(with_migration_advice)?
+                dkvs_migrate::migrate(path, owner, config).map_err(with_migration_advice)?
             }
             Err(error) => return Err(with_advice(error)),
         };
@@ -80,24 +64,7 @@ impl Data {
                 "recovered after a crash, or after a copy of the data; no action needed"
             ),
         }
-        let mut old =
-            dir.old_db0(|name| Numbering::named(name).filter(|it| it.is_old())).map_err(with_advice)?;
-        // The first start may have lacked the setting.
-        if let Some(db0) = db0
-            && let Some(Numbering::Old(recorded)) = old
-            && recorded != db0
-        {
-            dir.write_old_db0(db0.name()).map_err(with_advice)?;
-            tracing::warn!(
-                %path,
-                "redis_db0 has changed the recorded mode of Redis database 0 from {} to {}. A lone server that was \
-                 never renumbered follows it",
-                recorded.name(),
-                db0.name()
-            );
-            old = Some(Numbering::Old(db0));
-        }
-        Ok(Self::Disk { dir, store, start, numbering: old.unwrap_or(Numbering::Bundles) })
+        Ok(Self::Disk { dir, store, start })
     }
 
     /// The membership view in the store, if it holds one.
@@ -111,7 +78,7 @@ impl Data {
 
     /// Closes data that no server has run on, and restores its clean-shutdown mark.
     pub(crate) async fn close(self) -> anyhow::Result<()> {
-        let Self::Disk { dir, store, start, .. } = self else { return Ok(()) };
+        let Self::Disk { dir, store, start } = self else { return Ok(()) };
         store.close().await?;
         drop(store);
         match start {
@@ -148,7 +115,6 @@ pub(crate) struct Running {
     /// Holds the directory's lock. `None` in memory.
     dir: Option<DataDir>,
     addresses: Addresses,
-    numbering: Numbering,
 }
 
 impl Running {
@@ -158,9 +124,9 @@ impl Running {
         initial: Vec<(Bytes, Bytes)>,
         mut config: ServerConfig,
     ) -> anyhow::Result<Self> {
-        config.is_original = matches!(&data, Data::Disk { dir, .. } if dir.is_original());
-        if let Data::Disk { numbering, .. } = data {
-            config.numbering = numbering;
+        if let Data::Disk { dir, .. } = &data {
+            config.is_original = dir.is_original();
+            config.has_old_numbers = dir.has_old_numbers().map_err(with_advice)?;
         }
         let failed = |error| {
             let advice = match &error {
@@ -171,7 +137,7 @@ impl Running {
             anyhow!("cannot start on {}: {error}{advice}", config.data_dir)
         };
         let (dir, store, start) = match data {
-            Data::Disk { dir, store, start, .. } => (Some(dir), DynStore::from(store), start),
+            Data::Disk { dir, store, start } => (Some(dir), DynStore::from(store), start),
             Data::Memory => (None, DynStore::from(MemoryStore::new()), Start::New),
         };
         // `mark_running` records that this directory is the original, and not a copy that may lack Paxos votes. A copy
@@ -191,7 +157,7 @@ impl Running {
         if is_copy {
             mark_running();
         }
-        Ok(Self { server, dir, addresses: config.addresses, numbering: config.numbering })
+        Ok(Self { server, dir, addresses: config.addresses })
     }
 
     pub(crate) fn local_addr(&self) -> SocketAddr {
@@ -218,7 +184,6 @@ impl Running {
             earliest_clock: self.server.earliest_clock(),
             latest_clock: self.server.cluster_clock(),
             addresses: self.addresses.clone(),
-            numbering: self.numbering,
         }
     }
 

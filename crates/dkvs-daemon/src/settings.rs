@@ -71,11 +71,6 @@ pub(crate) struct Settings {
 impl Settings {
     /// Checks all ranges, and loads the cluster key and the certificate.
     pub(crate) fn new(mut config: Config, memory: Memory) -> anyhow::Result<Self> {
-        if config.redis_db0.is_some() {
-            tracing::warn!(
-                "the setting redis_db0 is only for data of 0.5.0: remove it once each server has started with this release"
-            );
-        }
         // Shells leave the ~ in --data-dir=~/dkvs alone.
         config.paths().try_for_each(|(key, path)| check_path(key, path, Path::new("")))?;
         within("value_len_max", config.value_len_max, 1..=RECORD_LEN_MAX)?;
@@ -218,7 +213,6 @@ impl Settings {
         let data_dir = data_dir.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
         let tls = self.tls.clone();
         let redis_metrics = self.redis_metrics.clone();
-        let old_use = self.redis_metrics.clone();
         let inbox = self.redis_inbox.clone();
         Ok(ServerConfig {
             quorum: Quorum::with_defaults(Layout::new(ring.servers().clone()).copies_max(), n, r, w)
@@ -252,7 +246,6 @@ impl Settings {
             },
             data_dir: data_dir.map(|path| path.display().to_string()).unwrap_or_default(),
             certificate_expires: Arc::new(move || tls.as_ref()?.expires()),
-            old_numbers: Arc::new(move || old_use.old_numbers()),
             eviction: self.eviction.clone(),
             evicted_keys: self.evicted_keys.clone(),
             refused_commands: Arc::new(move || redis_metrics.refusals()),

@@ -305,9 +305,7 @@ async fn open_data(
     settings: &Settings,
 ) -> anyhow::Result<(Data, Option<View>)> {
     let data = match (data_dir, &settings.store) {
-        (Some(path), Some(store)) => {
-            Data::open(path, name.ring_text(), store.clone(), settings.config.redis_db0).await?
-        }
+        (Some(path), Some(store)) => Data::open(path, name.ring_text(), store.clone()).await?,
         _ => Data::Memory,
     };
     let view = data.view().await?;

@@ -22,8 +22,6 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         "/" | "/openapi.json" | "/health" | "/ready" => None,
         "/metrics" if is_on_this_machine => None,
         "/metrics" => Some(Role::Monitor),
-        // Whatever its role, a caller is told to use `/v2`.
-        path if path.starts_with("/v1/") => None,
         "/v2/browse" | "/v2/ring" => Some(Role::Read),
         path if ["/keys/", "/items/", "/counters/", "/sets/", "/hashes/", "/registers/", "/browse/"]
             .iter()
@@ -99,7 +97,6 @@ mod tests {
             (&get, "/health", None),
             (&get, "/ready", None),
             (&get, "/openapi.json", None),
-            (&put, "/v1/keys/k", None),
             (&get, "/metrics", Some(Role::Monitor)),
             (&get, "/v2/ring", Some(Role::Read)),
             (&get, "/v2/keys/k", Some(Role::Read)),

@@ -67,7 +67,7 @@ pub(crate) async fn databases(
     // An idle front end may not know the cluster's protocol yet.
     let _ = timeout(COUNTS_TIME_MAX, client.refresh()).await;
     let numbering = client.numbering();
-    let is_allowed = |keyspace| limit.is_none_or(|limit| limit.allows(keyspace, numbering));
+    let is_allowed = |keyspace| limit.is_none_or(|limit| limit.allows(keyspace));
     let databases = client.driver().register_counts(COUNTS_TIME_MAX).await.map(|counts| {
         let if_used = |(number, keyspace): (u8, Keyspace)| {
             let keys = counts.get(usize::from(keyspace.db())).filter(|keys| **keys > 0)?;
@@ -78,9 +78,8 @@ pub(crate) async fn databases(
             .filter(|(_, keyspace)| *keyspace != Keyspace::Quorum && is_allowed(*keyspace));
         Value::from_iter(counted.filter_map(if_used))
     });
-    let allowed = limit.map(|limit| {
-        Vec::from_iter((0..=NUMBER_MAX).filter(|number| limit.allows_number(*number, numbering)))
-    });
+    let allowed =
+        limit.map(|limit| Vec::from_iter((0..=NUMBER_MAX).filter(|number| limit.allows_number(*number))));
     let overview =
         json!({ "ok": true, "redis_db0": numbering.name(), "databases": databases, "allowed": allowed });
     crate::json(overview.to_string())

@@ -118,7 +118,8 @@ async fn authorize(front_end: &FrontEnd, request: &mut Request) -> Result<(), Bo
     request.extensions_mut().insert(limit);
     let uri = request.uri().clone();
     // Boxed, to keep the future of other requests small.
-    Box::pin(limit::confine(limit, &front_end.client, uri.path())).await
+    limit::check(limit, uri.path())
+        .map_err(|reason| Box::new(failed(StatusCode::FORBIDDEN, "forbidden", &reason)))
 }
 
 /// Applies the options that all routes have, and runs the handler.

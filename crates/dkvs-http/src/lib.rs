@@ -99,7 +99,7 @@ mod description;
 use std::sync::{Arc, Mutex};
 
 use axum::Router;
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
@@ -293,13 +293,8 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
         .with_state(front_end)
 }
 
-async fn not_found(uri: Uri) -> Response {
-    let reason = if uri.path().starts_with("/v1/") {
-        "there is no /v1 any more: use /v2, whose routes /openapi.json lists"
-    } else {
-        "there is no such page; /openapi.json lists all"
-    };
-    failed(StatusCode::NOT_FOUND, "not_found", reason)
+async fn not_found() -> Response {
+    failed(StatusCode::NOT_FOUND, "not_found", "there is no such page; /openapi.json lists all")
 }
 
 /// Responds with text that is already JSON.

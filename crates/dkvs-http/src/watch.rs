@@ -14,11 +14,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use axum::Extension;
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::IntoResponse;
 use bytes::Bytes;
 use dkvs::{Error, Watch};
-use dkvs_auth::{Credential, DatabaseLimit};
+use dkvs_auth::Credential;
 use dkvs_metrics::{Outcome, Permit};
 use futures::{StreamExt, stream};
 use serde_json::Value as Json;
@@ -29,7 +29,7 @@ use crate::detached::Endless;
 use crate::progress::ConnectionActivity;
 use crate::stop::stopping;
 use crate::syntax::{self, Preconditions, Tags};
-use crate::{FrontEnd, access, limit};
+use crate::{FrontEnd, access};
 
 const EVENT_STREAM: &str = "text/event-stream";
 
@@ -60,8 +60,6 @@ pub(crate) trait Event: Send + 'static {
 struct Waiter<T> {
     front_end: Arc<FrontEnd>,
     credential: Credential,
-    /// The credential's limit, and the request that must stay within it.
-    confined: Option<(DatabaseLimit, Uri)>,
     states: Watch<T>,
     _permit: Permit,
 }
@@ -70,7 +68,6 @@ enum Wake<T> {
     State(Result<T, Error>),
     Quiet,
     Revoked,
-    Forbidden(Box<Response>),
     Ended,
 }
 
@@ -130,7 +127,7 @@ pub(crate) async fn long_poll<T: Event>(
         }
     }
     let confirmed = waiter.states.confirm().await.transpose().map_or(Wake::Quiet, Wake::State);
-    if let Some(state) = waiter.confine(confirmed).await.before_status()? {
+    if let Some(state) = confirmed.before_status()? {
         return Ok(state);
     }
     let tag = head.headers.get(header::IF_NONE_MATCH).map(|tag| [(header::ETAG, tag.clone())]);
@@ -147,7 +144,7 @@ pub(crate) async fn events<T: Event>(
     let first = match waiter.next(STATUS_DELAY).await {
         // A browser never tries again after a status other than 200, so an outage at the start is an event too.
         Wake::State(Err(error)) if !error.ends_watch() => Wake::State(Err(error)),
-        wake @ (Wake::State(_) | Wake::Quiet | Wake::Revoked | Wake::Forbidden(_) | Wake::Ended) => {
+        wake @ (Wake::State(_) | Wake::Quiet | Wake::Revoked | Wake::Ended) => {
             wake.before_status()?.map_or(Wake::Quiet, |state| Wake::State(Ok(state)))
         }
     };
@@ -166,7 +163,7 @@ pub(crate) async fn events<T: Event>(
             }
             Wake::State(Err(error)) => format!("event: failure\ndata: {}\n\n", error_json(&error)).into(),
             Wake::Quiet => ":\n\n".into(),
-            Wake::Revoked | Wake::Forbidden(_) | Wake::Ended => return None,
+            Wake::Revoked | Wake::Ended => return None,
         };
         Some((text, (waiter, None)))
     });
@@ -190,27 +187,17 @@ impl<T: Event> Waiter<T> {
         let _permit = take_permit(front_end)?;
         let credential =
             access::accepted(&front_end.credentials, &head.headers).unwrap_or_else(Credential::open);
-        let confined = head.extensions.get().map(|limit| (*limit, head.uri.clone()));
-        Ok(Self { front_end: front_end.clone(), credential, confined, states, _permit })
+        Ok(Self { front_end: front_end.clone(), credential, states, _permit })
     }
 
     async fn next(&mut self, time_max: Duration) -> Wake<T> {
-        let wake = tokio::select! {
+        tokio::select! {
             biased;
             () = self.front_end.credentials.until_refused(&self.credential) => Wake::Revoked,
             () = self.front_end.stop.cancelled() => Wake::Ended,
             state = self.states.next() => state.map_or(Wake::Ended, Wake::State),
             () = sleep(time_max) => Wake::Quiet,
-        };
-        self.confine(wake).await
-    }
-
-    /// Checks the limit again, because a renumbering changes the keys that it covers.
-    async fn confine(&mut self, wake: Wake<T>) -> Wake<T> {
-        let Some((limit, uri)) = &self.confined else { return wake };
-        // Boxed, to keep the future of other waiters small.
-        let checked = Box::pin(limit::confine(*limit, &self.front_end.client, uri.path())).await;
-        checked.map_or_else(Wake::Forbidden, |()| wake)
+        }
     }
 }
 
@@ -223,7 +210,6 @@ impl<T> Wake<T> {
             Self::Revoked => {
                 Err((Outcome::Refused, access::unauthorized("the credential is no longer accepted")))
             }
-            Self::Forbidden(refusal) => Err((Outcome::Refused, *refusal)),
             Self::Ended => Err(stopping()),
         }
     }

@@ -1,6 +1,6 @@
 //! The JSON for one server in `status`.
 
-use dkvs::register::{Db0, RefusedCommand, RegisterStatus};
+use dkvs::register::{RefusedCommand, RegisterStatus};
 use dkvs::{HealthState, Liveness, Peer, RequestsReport, Ring, ServerHealth, ServerName, Status};
 use serde::Serialize;
 
@@ -101,7 +101,6 @@ struct RegistersJson {
     /// The Paxos rounds that a higher one has preempted.
     refused_rounds: u64,
     /// The setting of a server of release 0.5.0, and otherwise `null`.
-    redis_db0: Option<&'static str>,
     refused_commands: Vec<RefusedJson>,
 }
 
@@ -236,7 +235,6 @@ fn registers_json(status: &RegisterStatus) -> RegistersJson {
         unknown: status.unknown,
         conflicts: status.conflicts,
         refused_rounds: status.refused_rounds,
-        redis_db0: status.redis_db0.map(Db0::name),
         refused_commands: status.refused_commands.iter().map(refused).collect(),
     }
 }

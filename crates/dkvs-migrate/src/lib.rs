@@ -12,7 +12,7 @@
 //!   8         streams, whose trees would be misread                           only raises the number
 //!   9         strings with pages, which would be read as collections          only raises the number
 //!   10        each commit keeps the Merkle leaves up to date                  only raises the number
-//!   11        the Redis databases 0 to 15 may be bundles                      notes the mode of database 0
+//!   11        the Redis databases 0 to 15 may be bundles                      notes that they were not
 //! ```
 //! The first two steps both lead to format 4. A higher number keeps earlier releases from opening data that they would
 //! mishandle.
@@ -39,7 +39,6 @@ mod marked_keys;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use dkvs_core::numbering::Db0;
 use dkvs_storage::{DataDir, DiskConfig, DiskStore, FORMAT_VERSION, Start, Store, StoreError};
 
 pub use self::error::{CopyError, MigrationError};
@@ -58,13 +57,11 @@ const FORMAT_BEFORE_ITEMS: u32 = 4;
 
 /// Opens the directory of the server `owner` and its store, and gives them the current format. Blocks.
 ///
-/// It is for a directory that [`DataDir::open`] has refused as too old. `db0` is what Redis database 0 was under the
-/// earlier release. A lone server stores no view that would tell.
+/// It is for a directory that [`DataDir::open`] has refused as too old.
 pub fn migrate(
     path: &Path,
     owner: &str,
     config: &DiskConfig,
-    db0: Db0,
 ) -> Result<(DataDir, DiskStore, Start), MigrationError> {
     let (dir, mut start) = DataDir::lock_existing(path)?;
     let format = known_format(&dir)?;
@@ -80,7 +77,7 @@ pub fn migrate(
     {
         return Err(MigrationError::MarkedKey { path: path.into(), key });
     }
-    dir.write_old_db0(db0.name())?;
+    dir.mark_old_numbers()?;
     dir.write_format(FORMAT_VERSION)?;
     let path = path.display();
     tracing::info!(%path, "the data directory has format {FORMAT_VERSION} now; older releases cannot open it");

@@ -26,7 +26,7 @@ pub const EXPIRY_LEN: usize = 8;
 /// expiry; in a datagram it precedes all frames.
 pub const OLDEST_LEN: usize = 8;
 
-/// The body of [`Kind::UseStream`] from a server that accepts *links*: connections that many calls share.
+/// The usual body of [`Kind::UseStream`]. Without it, a program of protocol 19 opens no link.
 pub const ACCEPTS_LINKS: &[u8] = &[1];
 
 /// The body of [`Kind::UseStream`] in answer to a probe for a request that the server is executing. It begins with
@@ -55,7 +55,7 @@ pub enum Kind {
     Expired = 0xC0,
     /// The request is still executing. Sent in reply to a retransmission. No body.
     Working = 0xC1,
-    /// Retry over TCP: the answer does not fit a datagram, or a large request was announced. The body is empty, or
+    /// Retry over TCP: the answer does not fit a datagram, or a large request was announced. The body
     /// begins with [`ACCEPTS_LINKS`].
     UseStream = 0xC2,
     /// The request was shed. Nothing was done, and nothing will be. No body.

@@ -38,6 +38,7 @@ pub mod register;
 
 pub mod page;
 
+mod twins;
 pub mod wire;
 
 mod dot;

@@ -26,7 +26,7 @@ mod value;
 pub mod view;
 pub mod watch;
 
-use admin::{AboutView, AdminAnswer, AdminRequest};
+use admin::{AdminAnswer, AdminRequest};
 use client::{ClientAnswer, ClientRequest};
 use dkvs_core::ring::RingId;
 use replica::{Ask, ReplicaAnswer, ReplicaRequest};
@@ -56,14 +56,6 @@ pub enum Answer {
     Replica(ReplicaAnswer),
     /// The answer to a [`Request::Admin`].
     Admin(AdminAnswer),
-}
-
-impl Refusal {
-    /// Whether this is the refusal [`NEEDS_DATACENTERS`](admin::NEEDS_DATACENTERS).
-    #[must_use]
-    pub fn needs_datacenters(&self) -> bool {
-        matches!(self, Self::Invalid(reason) if reason == admin::NEEDS_DATACENTERS)
-    }
 }
 
 impl Request {
@@ -148,22 +140,17 @@ impl Request {
             // A watch does wait, but its session handles retransmissions.
             Self::Client(ClientRequest::Watch(_)) => false,
             Self::Client(
-                ClientRequest::Put(_)
+                ClientRequest::Put(..)
                 | ClientRequest::Edit(_)
                 | ClientRequest::WriteRun(_)
-                | ClientRequest::Get(_)
-                | ClientRequest::ScopedPut(..)
-                | ClientRequest::ScopedGet(..)
-                | ClientRequest::List(_)
-                | ClientRequest::ListItems(_)
+                | ClientRequest::Get(..)
+                | ClientRequest::List(..)
                 | ClientRequest::ReadRun(_)
                 | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadPages(_)
-                | ClientRequest::WritePages(_)
-                | ClientRequest::WritePagesFor(..)
+                | ClientRequest::WritePages(..)
                 | ClientRequest::LargestCollections
                 | ClientRequest::Propose(_)
-                | ClientRequest::ListRegisters { .. }
                 | ClientRequest::FrontEnd(_),
             ) => true,
             Self::Replica(request) => match request.ask {
@@ -176,9 +163,6 @@ impl Request {
                 | Ask::FetchHints { .. }
                 | Ask::Repair(_)
                 | Ask::Reap { .. }
-                | Ask::MergeMany { .. }
-                | Ask::MergeExtra { .. }
-                | Ask::MergeDigested { .. }
                 | Ask::MergeRun(_)
                 | Ask::DigestRun { .. }
                 | Ask::ReplicateRun { .. }
@@ -192,7 +176,6 @@ impl Request {
                 | AdminRequest::Status
                 | AdminRequest::Registers
                 | AdminRequest::RegisterCounts
-                | AdminRequest::Aware(AboutView::Ring)
                 | AdminRequest::DiskCapacity
                 | AdminRequest::Memory
                 | AdminRequest::EvictionGoal(_)
@@ -205,7 +188,6 @@ impl Request {
                 | AdminRequest::Explain { .. }
                 | AdminRequest::Cluster
                 | AdminRequest::Activity
-                | AdminRequest::Aware(_)
                 | AdminRequest::Change(_)
                 | AdminRequest::Recover { .. }
                 | AdminRequest::ExplainRegister { .. }
@@ -220,35 +202,28 @@ impl Request {
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
         match self {
-            Self::Client(
-                ClientRequest::Put(_)
-                | ClientRequest::ScopedPut(..)
-                | ClientRequest::Edit(_)
-                | ClientRequest::WriteRun(_),
-            ) => false,
+            Self::Client(ClientRequest::Put(..) | ClientRequest::Edit(_) | ClientRequest::WriteRun(_)) => {
+                false
+            }
             Self::Client(ClientRequest::FrontEnd(ask)) => ask.is_idempotent(),
             Self::Client(ClientRequest::Propose(propose)) => {
                 !propose.orders.iter().any(|order| order.action.is_first_copy())
             }
             Self::Client(
-                ClientRequest::Get(_)
-                | ClientRequest::ScopedGet(..)
+                ClientRequest::Get(..)
                 | ClientRequest::Read(_)
-                | ClientRequest::List(_)
-                | ClientRequest::ListItems(_)
+                | ClientRequest::List(..)
                 | ClientRequest::ReadRun(_)
                 | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadPages(_)
-                | ClientRequest::WritePages(_)
-                | ClientRequest::WritePagesFor(..)
+                | ClientRequest::WritePages(..)
                 | ClientRequest::OutcomesSoFar(_)
                 | ClientRequest::LargestCollections
                 | ClientRequest::ReadMany(_)
                 | ClientRequest::ReadRegisters(_)
                 | ClientRequest::Barrier(_)
                 | ClientRequest::Watch(_)
-                | ClientRequest::CheckContext { .. }
-                | ClientRequest::ListRegisters { .. },
+                | ClientRequest::CheckContext { .. },
             )
             | Self::Replica(_)
             | Self::Admin(_) => true,

@@ -3,6 +3,12 @@
 //! serde reserves up to 1 MiB for a `Vec` of any claimed length, and the whole length for a byte string. Use
 //! these modules with `#[serde(with = "...")]`.
 
+use serde::{Deserialize, Serialize};
+
+/// A byte string in a tuple or a list.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Key(#[serde(with = "bytes")] pub(crate) ::bytes::Bytes);
+
 /// Byte strings.
 pub mod bytes {
     use bytes::Bytes;
@@ -103,10 +109,9 @@ pub mod list {
 /// Lists of byte strings.
 pub mod keys {
     use bytes::Bytes;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use serde::{Deserializer, Serializer};
 
-    #[derive(Serialize, Deserialize)]
-    pub(super) struct Key(#[serde(with = "super::bytes")] pub(super) Bytes);
+    use super::Key;
 
     /// Writes the field.
     pub fn serialize<S: Serializer>(keys: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
@@ -125,7 +130,7 @@ pub mod optional_key {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::keys::Key;
+    use super::Key;
 
     /// Writes the field.
     pub fn serialize<S: Serializer>(key: &Option<Bytes>, to: S) -> Result<S::Ok, S::Error> {
@@ -143,7 +148,7 @@ pub mod keyed {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::keys::Key;
+    use super::Key;
 
     /// Writes the field.
     pub fn serialize<S, C, T>(pairs: &C, to: S) -> Result<S::Ok, S::Error>

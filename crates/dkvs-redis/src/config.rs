@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use dkvs_auth::Keys;
 use dkvs_core::eviction::Eviction;
-use dkvs_core::numbering::Numbering;
 use dkvs_tls::Tls;
 
 use crate::address::Address;
@@ -29,10 +28,8 @@ pub struct Config {
     /// The certificate. Without one, connections are not encrypted.
     pub tls: Option<Tls>,
     /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`. `None` allows only `FLUSHDB` of a bundle, and
-    /// only in `Numbering::Bundles`.
+    /// only while the databases 0 to 15 are open.
     pub flush: Option<bool>,
-    /// The numbering that the data of the front end's own server has. It counts only until the servers have met.
-    pub numbering: Numbering,
     /// Glob patterns of the quorum keys that merge, and so accept commands for counters and collections.
     pub merge_keys: Vec<String>,
     /// The servers' eviction settings. The front end itself evicts keys from the bundles that they name as caches.
@@ -61,7 +58,6 @@ impl Default for Config {
             credentials: Keys::open(),
             tls: None,
             flush: None,
-            numbering: Numbering::Bundles,
             merge_keys: Vec::new(),
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),

@@ -96,13 +96,8 @@ impl FrontEnd {
         let backpressure = Backpressure::new(cluster.timeout(), budget.clone());
         let quorum_client = Arc::new(QuorumClient::new(cluster.clone(), backpressure.clone()));
         let workers = Arc::<Workers>::default();
-        let databases = Arc::new(Databases::new(cluster.clone(), &config));
-        let numbering = {
-            let databases = databases.clone();
-            move || databases.numbering()
-        };
-        let subscriptions =
-            Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone(), numbering));
+        let databases = Arc::new(Databases::new(cluster.clone()));
+        let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
         let tracking = Tracking::new();
         let audience = Audience {
@@ -262,9 +257,7 @@ impl FrontEnd {
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
         self.peers.held_up.tick();
-        let numbering = self.databases.numbering();
-        self.config.metrics.set_long_steps(self.registers.transactions.long_steps.reports(), numbering);
-        self.config.metrics.old_use.tick();
+        self.config.metrics.set_long_steps(self.registers.transactions.long_steps.reports());
         let commands = self.command_stats.total();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
         self.commands_per_s.store(commands.saturating_sub(before), Ordering::Relaxed);

@@ -137,7 +137,10 @@ async fn run(
     let mut background = JoinSet::new();
     let following = front_end.clone();
     background.spawn(async move {
-        following.databases.follow(&following.config, || drop(following.peers.follow_ring())).await;
+        following
+            .databases
+            .follow(|| following.config.inbox.are_all_ready(), || drop(following.peers.follow_ring()))
+            .await;
     });
     background.spawn(front_end.registers.transactions.clone().purge_in_background());
     background.spawn(front_end.registers.transactions.clone().evict_in_background());

@@ -6,14 +6,12 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use dkvs::Operation;
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering;
 use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
-use dkvs_proto::message::admin::OldNumbers;
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
 
-use crate::keyspace::old_use::OldUse;
 use crate::lock;
 
 /// The value of the metric label `door`, which names the front end.
@@ -29,7 +27,6 @@ pub struct Metrics {
     /// Set when the front end starts.
     pub(crate) reply_bytes: OnceLock<Budget>,
     pub(crate) read_caches: ReadCacheMetrics,
-    pub(crate) old_use: OldUse,
     evicted: AtomicU64,
     is_draining: AtomicBool,
     long_steps: Mutex<Vec<LongStepReport>>,
@@ -47,7 +44,6 @@ impl Default for Metrics {
             blocked: Budget::new(usize::MAX),
             reply_bytes: OnceLock::new(),
             read_caches: ReadCacheMetrics::default(),
-            old_use: OldUse::default(),
             evicted: AtomicU64::new(0),
             is_draining: AtomicBool::new(false),
             long_steps: Mutex::default(),
@@ -78,15 +74,9 @@ impl Metrics {
         self.is_draining.store(is_draining, Ordering::Relaxed);
     }
 
-    /// What the front end does with the old numbering of the databases.
-    #[must_use]
-    pub fn old_numbers(&self) -> OldNumbers {
-        self.old_use.report()
-    }
-
-    pub(crate) fn set_long_steps(&self, mut steps: Vec<LongStepReport>, numbering: Numbering) {
+    pub(crate) fn set_long_steps(&self, mut steps: Vec<LongStepReport>) {
         for step in &mut steps {
-            step.db = numbering.number_of_stored(step.db);
+            step.db = numbering::number_of_stored(step.db);
         }
         *lock(&self.long_steps) = steps;
     }

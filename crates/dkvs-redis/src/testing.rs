@@ -9,7 +9,6 @@ use dkvs::Client;
 use dkvs_commands::Slot;
 use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
 use dkvs_commands::tree::PageLimits;
-use dkvs_core::numbering::Numbering;
 use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_lua::Script;
 use dkvs_metrics::Budget;
@@ -80,7 +79,7 @@ pub fn run_script(
         run_time: Default::default(),
         transcript: None,
         script: Arc::new(Script::new(source)),
-        subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new(), Numbering::default)),
+        subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
         counts: None,
     };
     let limits = PageLimits { flat_len_max: VALUE_LEN_MAX, ..PageLimits::default() };

@@ -85,6 +85,7 @@ pub use replica::durability::WriteOptions;
 pub use replica::eviction::{Seen, Victim};
 pub use replica::group_commit::CommitObserver;
 pub use replica::hints::Tally;
+pub use replica::listing_page::Detail;
 pub use replica::metadata::in_use::{InUse, UnderWay};
 pub use replica::metadata::totals::Totals;
 pub use replica::quorum_keys::edit::Edited;

@@ -125,7 +125,7 @@ impl Byzantine {
         let to = *pick(&self.shared.addresses, &mut self.random);
         // The first ring ends when all servers have met.
         if self.ring == self.shared.ring.id()
-            && let Some(Answer::Admin(AdminAnswer::Ring(report))) =
+            && let Some(Answer::Admin(AdminAnswer::Ring(report, _))) =
                 self.ask(to, Request::Admin(AdminRequest::Ring)).await
         {
             let view = View::try_from(&report.view).expect("servers tell a view");
@@ -248,7 +248,7 @@ impl Byzantine {
                 let copies = *pick(&[0, 0, 2, u16::MAX], &mut self.random);
                 Ask::Relay { entries: vec![Entry { key, record }], durability, cause, copies }
             }
-            _ => Ask::Merge { key, record, durability, cause },
+            _ => Ask::merge(vec![Entry { key, record }], durability, cause, 0),
         };
         self.to_server(to, ring, ask)
     }
@@ -260,14 +260,10 @@ impl Byzantine {
         let quorum = *pick(&[1, 2, 2, 3, 0, u16::MAX], &mut self.random);
         let timeout_ms = *pick(&[0, 300, 300, u32::MAX], &mut self.random);
         let request = match self.random.random_range(0..6) {
-            0 => Request::Client(ClientRequest::Get(Get {
-                ring,
-                key,
-                n,
-                r: quorum,
-                timeout_ms,
-                sloppy: self.next_id.is_multiple_of(3),
-            })),
+            0 => Request::Client(ClientRequest::Get(
+                Get { ring, key, n, r: quorum, timeout_ms, sloppy: self.next_id.is_multiple_of(3) },
+                Default::default(),
+            )),
             1 if self.next_id.is_multiple_of(2) => Request::Admin(AdminRequest::Explain { ring, key }),
             1 => Request::Admin(AdminRequest::Scan { after: Some(Token(key)), len_max: u32::MAX }),
             _ => self.bogus_put(n, quorum, timeout_ms),
@@ -279,12 +275,8 @@ impl Byzantine {
         let home = *pick(&[None, Some(0), Some(1), Some(u8::MAX)], &mut self.random);
         let scoped = Scoped { scope: *pick(&Scope::ALL, &mut self.random), home };
         match request {
-            Request::Client(ClientRequest::Get(get)) => {
-                Request::Client(ClientRequest::ScopedGet(get, scoped))
-            }
-            Request::Client(ClientRequest::Put(put)) => {
-                Request::Client(ClientRequest::ScopedPut(put, scoped))
-            }
+            Request::Client(ClientRequest::Get(get, _)) => Request::Client(ClientRequest::Get(get, scoped)),
+            Request::Client(ClientRequest::Put(put, _)) => Request::Client(ClientRequest::Put(put, scoped)),
             Request::Client(_) | Request::Admin(_) | Request::Replica(_) => request,
         }
     }
@@ -293,21 +285,24 @@ impl Byzantine {
         let (ring, key) = (self.ring, self.key());
         let context =
             self.random.random_bool(0.5).then(|| Token(ContextKeys::open().encode(&key, &self.vector())));
-        Request::Client(ClientRequest::Put(Put {
-            ring,
-            key,
-            body: PutBody::Tombstone,
-            context,
-            n,
-            w,
-            op: OpId { client: 7, sequence: self.random.next_u64() },
-            timeout_ms,
-            forwarded: self.random.random_bool(0.5),
-            durability: Durability::Fsync,
-            expires: None,
-            sloppy: self.next_id.is_multiple_of(3),
-            written: None,
-        }))
+        Request::Client(ClientRequest::Put(
+            Put {
+                ring,
+                key,
+                body: PutBody::Tombstone,
+                context,
+                n,
+                w,
+                op: OpId { client: 7, sequence: self.random.next_u64() },
+                timeout_ms,
+                forwarded: self.random.random_bool(0.5),
+                durability: Durability::Fsync,
+                expires: None,
+                sloppy: self.next_id.is_multiple_of(3),
+                written: None,
+            },
+            Default::default(),
+        ))
     }
 
     fn clients_key(&mut self) -> Bytes {
@@ -337,7 +332,7 @@ impl Byzantine {
         let record = Record::from_siblings(dots.collect(), Vec::new()).unwrap_or_default();
         let (ring, key) = (self.ring, Bytes::from_static(b"mad-0"));
         let (record, durability, cause) = (record::to_vec(&record).into(), DURABILITY, CAUSE);
-        let merge = Ask::Merge { key: key.clone(), record, durability, cause };
+        let merge = Ask::merge(vec![Entry { key: key.clone(), record }], durability, cause, 0);
         self.ask(to, self.to_server(to, ring, merge)).await;
         let op = OpId { client: 7, sequence: self.random.next_u64() };
         let (body, context, n) = (PutBody::Tombstone, None, self.shared.plan.servers);
@@ -356,14 +351,14 @@ impl Byzantine {
             sloppy: false,
             written: None,
         };
-        self.ask(to, Request::Client(ClientRequest::Put(put))).await;
+        self.ask(to, Request::Client(ClientRequest::Put(put, Default::default()))).await;
     }
 
     /// Sends a request for another ring. Servers must refuse it, also for clients' keys.
     async fn another_ring(&mut self, to: SocketAddr) {
         let (ring, key) = (RingId::from_bits(self.random.next_u64()), self.clients_key());
         let (record, durability, cause) = (record::to_vec(&self.record()).into(), DURABILITY, CAUSE);
-        let merge = Ask::Merge { key: key.clone(), record, durability, cause };
+        let merge = Ask::merge(vec![Entry { key: key.clone(), record }], durability, cause, 0);
         if let Some(answer) = self.ask(to, self.to_server(to, ring, merge)).await {
             let is_refused =
                 matches!(&answer, Answer::Replica(ReplicaAnswer::Refused(why)) if suits_another_ring(why));
@@ -387,7 +382,9 @@ impl Byzantine {
             sloppy: false,
             written: None,
         };
-        if let Some(answer) = self.ask(to, Request::Client(ClientRequest::put(put, scoped))).await {
+        if let Some(answer) =
+            self.ask(to, Request::Client(ClientRequest::Put(put, scoped.unwrap_or_default()))).await
+        {
             let is_refused = matches!(
                 &answer,
                 Answer::Client(ClientAnswer::Failed(Failure::Refused(why))) if suits_another_ring(why)

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use dkvs::ClientConfig;
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
-use dkvs_core::numbering::{Db0, Numbering};
+use dkvs_core::numbering::Numbering;
 use dkvs_net::EndpointConfig;
 use dkvs_proto::limits::DATAGRAM_LEN_MIN;
 use dkvs_storage::Durability;
@@ -588,7 +588,7 @@ impl Plan {
 }
 
 fn numbering(random: &mut StdRng) -> Numbering {
-    if random.random_bool(0.2) { Numbering::Old(Db0::Quorum) } else { Numbering::Bundles }
+    if random.random_bool(0.2) { Numbering::Closed } else { Numbering::Bundles }
 }
 
 /// Short datagrams send more over TCP, and short queues lose more on this side.

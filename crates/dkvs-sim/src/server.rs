@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::version::{Actor, Dot};
+use dkvs_core::numbering::Numbering;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServersError};
 use dkvs_fake_disk::FakeStore;
@@ -101,7 +102,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
         let (ring, addresses) = ring_for(&shared, me)?;
         let position = ring.servers().position(&shared.ring.servers()[me].name).ok_or("not on its ring")?;
         let mut config = ServerConfig::new(ring, position, addresses, clock, seed)?;
-        config.numbering = shared.plan.numbering;
+        config.has_old_numbers = shared.plan.numbering == Numbering::Closed;
         config.durability = shared.plan.durability;
         config.endpoint = shared.plan.server_endpoint();
         config.disk_free_bytes_min = DISK_FREE_BYTES_MIN;

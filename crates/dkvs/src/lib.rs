@@ -155,7 +155,6 @@ pub use dkvs_driver::watch::{Cursor, CursorParseError, Watch};
 pub use dkvs_metrics::Level;
 pub use dkvs_net::{EndpointConfig, Socket};
 pub use dkvs_proto::message::Durability;
-pub use dkvs_proto::message::admin::OldNumbers;
 pub use items::Items;
 pub use quorum_keys::get::Get;
 pub use quorum_keys::merging::{Edited, MergingKey};

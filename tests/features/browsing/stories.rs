@@ -135,7 +135,7 @@ fn the_pages_of_a_collection_have_each_element_once() {
     play(layout(3, "ABC"), async |_, client| {
         let mut redis = Redis::start(&client).await;
         for db in [1, 16] {
-            redis.ask(&format!("SELECT {db}")).await;
+            redis.ask(&format!("SELECT {}", dkvs_core::numbering::number_of_stored(db))).await;
             let browser = Browser::new(&client, Space::Database(db));
             for (key, call) in [
                 ("hash", "'HSET', KEYS[1], i, ('v'):rep(200)"),

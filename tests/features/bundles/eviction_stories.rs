@@ -7,7 +7,6 @@ use std::time::Duration;
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::PageLimits;
 use dkvs_core::eviction::{Cache, Eviction};
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_metrics::{Source, Value};
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -26,7 +25,7 @@ const A_WHILE: Duration = Duration::from_secs(4);
 
 /// Database 18 is no cache.
 fn caches(bytes_max: u64) -> Eviction {
-    Eviction { caches: [0, 1, 16, 17].map(Cache::Database).into(), bytes_max }
+    Eviction { caches: [100, 101, 16, 17].map(Cache::Database).into(), bytes_max }
 }
 
 fn small_bundles() -> PageLimits {
@@ -122,7 +121,7 @@ fn a_bundle_keeps_its_keys_without_a_ttl_and_those_that_expire_last() {
 fn bundles_and_other_caches_share_one_budget_and_one_order() {
     play("ABC", async |stage| {
         let front_end = front_end(stage, 'A').await;
-        let mut caches = join_all([16, 1, 17, 0].map(|db| select(&front_end, db))).await;
+        let mut caches = join_all([16, 101, 17, 100].map(|db| select(&front_end, db))).await;
         for (first, cache) in caches.iter_mut().enumerate() {
             fill(cache, (first..300).step_by(4)).await;
         }
@@ -139,7 +138,7 @@ fn bundles_and_other_caches_share_one_budget_and_one_order() {
 fn a_bundle_with_a_few_long_values_does_not_cost_another_cache_its_later_keys() {
     play("ABC", async |stage| {
         let front_end = front_end(stage, 'A').await;
-        let mut registers = select(&front_end, 1).await;
+        let mut registers = select(&front_end, 101).await;
         fill(&mut registers, 0..60).await;
         let set = "redis.call('SET', i, string.rep('x', i % 199 == 0 and 20000 or 1), 'EX', 1000 + i)";
         let script = format!("EVAL \"for i = 1, 600 do {set} end return 1\" 0");
@@ -159,7 +158,7 @@ fn a_bundle_that_nobody_writes_gives_way_to_later_values_also_without_its_first_
         fill(&mut bundle, 60..140).await;
         stage.kill(owners[0]);
         sleep(2 * A_WHILE).await;
-        let mut registers = select(&front_end, 1).await;
+        let mut registers = select(&front_end, 101).await;
         fill(&mut registers, 0..60).await;
         sleep(A_WHILE).await;
         assert_are_first(&[present(&mut registers).await, present(&mut bundle).await].concat(), 85..96);
@@ -175,7 +174,7 @@ fn a_bundle_that_nobody_writes_gives_way_also_if_no_owner_has_a_front_end() {
         let mut bundle = select(&front_end, 16).await;
         fill(&mut bundle, 60..140).await;
         sleep(A_WHILE).await;
-        fill(&mut select(&front_end, 1).await, 0..60).await;
+        fill(&mut select(&front_end, 101).await, 0..60).await;
         sleep(A_WHILE).await;
         let kept = client.driver().key_counts(client.driver().bundle_owners(16)[0]).await.unwrap().of(16);
         assert!(kept < 70, "{kept} of 80 keys are left");
@@ -296,24 +295,18 @@ fn database_0_is_a_cache_where_it_is_a_bundle() {
     fn only_db0() -> Eviction {
         Eviction { caches: vec![Cache::Database(0)], bytes_max: BUDGET }
     }
-    fn old(config: &mut ServerConfig) {
+    fn settings(config: &mut ServerConfig) {
         config.eviction = only_db0();
-        config.numbering = Numbering::Old(Db0::Bundle);
+        config.has_old_numbers = false;
     }
-    fn new(config: &mut ServerConfig) {
-        config.eviction = only_db0();
-        config.numbering = Numbering::Bundles;
-    }
-    for (settings, same_keys) in [(old as fn(&mut ServerConfig), 16), (new, 0)] {
-        play_with(layout(3, "ABC"), settings, async |stage| {
-            sleep(A_WHILE).await;
-            let mut cache = Redis::at(stage, 'A', only_db0(), PageLimits::default()).await;
-            fill(&mut cache, 0..200).await;
-            sleep(A_WHILE).await;
-            assert_are_first(&present(&mut select(&cache, same_keys).await).await, 93..96);
-            assert_eq!(figure(&mut cache, "maxmemory").await, BUDGET);
-        });
-    }
+    play_with(layout(3, "ABC"), settings, async |stage| {
+        sleep(A_WHILE).await;
+        let mut cache = Redis::at(stage, 'A', only_db0(), PageLimits::default()).await;
+        fill(&mut cache, 0..200).await;
+        sleep(A_WHILE).await;
+        assert_are_first(&present(&mut cache).await, 93..96);
+        assert_eq!(figure(&mut cache, "maxmemory").await, BUDGET);
+    });
 }
 
 #[test]
@@ -330,7 +323,7 @@ fn a_bundle_that_is_no_cache_shows_its_limit_and_its_size_also_in_an_outage() {
             assert_eq!(figure(&mut bundle, "maxmemory").await, SMALL_LEN_MAX as u64);
             assert_eq!(bundle.ask("CONFIG GET maxmemory").await, "*2 $9 maxmemory $6 120000");
             assert_eq!(info(&mut bundle, "maxmemory_policy").await, "noeviction");
-            assert_eq!(figure(&mut select(&front_end, 1).await, "maxmemory").await, 0);
+            assert_eq!(figure(&mut select(&front_end, 101).await, "maxmemory").await, 0);
 
             stage.kill('B');
             stage.kill('C');

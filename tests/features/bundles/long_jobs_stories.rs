@@ -33,7 +33,7 @@ async fn despite<A>(fault: impl Fn(char, bool), work: impl Future<Output = A>) -
 fn redis_commands_wait_for_a_late_page() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut redis = Redis::start(&client).await;
-        for (select, keyspace) in [("SELECT 0", Keyspace::Records), ("SELECT 1", Keyspace::Registers)] {
+        for (select, keyspace) in [("SELECT 100", Keyspace::Records), ("SELECT 101", Keyspace::Registers)] {
             assert_eq!([redis.ask(select).await, redis.ask("SET k v").await], ["+OK"; 2]);
             let stall = |server, is_on: bool| stage.disk(server).hold(is_on.then_some(keyspace));
             for (command, reply) in [("KEYS *", "*1 $1 k"), ("DBSIZE", ":1"), ("FLUSHDB", "+OK")] {
@@ -47,7 +47,7 @@ fn redis_commands_wait_for_a_late_page() {
 fn a_flush_repeats_deletes_that_are_late() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut redis = Redis::start(&client).await;
-        for select in ["SELECT 0", "SELECT 1"] {
+        for select in ["SELECT 100", "SELECT 101"] {
             assert_eq!([redis.ask(select).await, redis.ask("MSET a 1 b 2").await], ["+OK"; 2]);
             let stall = |server, is_on| stage.disk(server).hold_commits(is_on);
             assert_eq!(despite(stall, redis.ask("FLUSHDB")).await, "+OK");

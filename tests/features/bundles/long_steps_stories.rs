@@ -64,7 +64,7 @@ fn other_front_ends_wait_for_a_slow_step_and_other_databases_do_not() {
     play(layout(3, "ABC"), async |stage, client| {
         // Otherwise a worker that was started for the first run would end the second at once.
         stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));
-        for db in [1, 16] {
+        for db in [101, 16] {
             let mut rival = connect(&client, db, Duration::ZERO).await;
             let mut bystander = connect(&client, db + 1, Duration::ZERO).await;
             let mut slow = connect(&client, db, Duration::from_secs(15)).await;

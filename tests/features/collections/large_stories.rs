@@ -56,7 +56,11 @@ fn proposal(collection: &Collection, has_pages: bool) -> Phase {
     let state = State { value: Some(value), version, time: version, ..State::default() };
     let state = Accepted::new(Ballot { round: round(100), step: 1 }, &state).bytes().clone();
     let delta = Delta { base: None, pages: reachable(root, &mut pages) };
-    if has_pages { Phase::AcceptPages(None, state, Box::new(delta)) } else { Phase::Accept(state) }
+    if has_pages {
+        Phase::Accept { state, purpose: None, delta: Some(Box::new(delta)) }
+    } else {
+        Phase::Accept { state, purpose: None, delta: None }
+    }
 }
 
 #[test]

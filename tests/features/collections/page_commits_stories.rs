@@ -20,7 +20,7 @@ fn list(len: usize) -> Collection {
 async fn front_end_with_list(client: &Client, len: usize) -> Redis {
     client.register(1, "k").set_collection(&list(len)).await.unwrap();
     let mut redis = Redis::start(client).await;
-    redis.ask("SELECT 1").await;
+    redis.ask("SELECT 101").await;
     redis
 }
 

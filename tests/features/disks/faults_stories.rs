@@ -22,7 +22,7 @@ const SPACE_KNOWN_FOR: Duration = Duration::from_millis(1_001);
 async fn answer_of_all(cluster: &SimCluster, server: ServerIndex, key: &'static str) -> ClientAnswer {
     let ring = cluster.ring().id();
     let get = Get { ring, key: key.into(), n: 3, r: 3, timeout_ms: 300, sloppy: false };
-    cluster.ask(server, ClientRequest::Get(get)).await
+    cluster.ask(server, ClientRequest::Get(get, Default::default())).await
 }
 
 fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {

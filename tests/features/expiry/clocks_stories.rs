@@ -129,7 +129,7 @@ fn a_time_that_only_one_of_two_clocks_has_passed_ends_nothing() {
         client.driver().set_earliest_clock(stage.server('A').earliest_clock());
         let mut redis = Redis::start(&client).await;
         let soon_s = wall_ms() / 1_000 + 600;
-        for db in [0, 1, 16] {
+        for db in [100, 101, 16] {
             assert_eq!(redis.ask(&format!("SELECT {db}")).await, "+OK");
             assert_eq!(redis.ask(&format!("SET k v EXAT {soon_s}")).await, "+OK", "{db}");
             assert_eq!(redis.ask(&format!("EXPIREAT k {soon_s}")).await, ":1", "{db}");

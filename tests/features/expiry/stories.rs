@@ -28,7 +28,7 @@ async fn values(client: &Client, key: &'static str) -> Vec<Option<Bytes>> {
 
 fn get_through(cluster: &SimCluster, key: &str, r: u16) -> ClientRequest {
     let (ring, key) = (cluster.ring().id(), Bytes::copy_from_slice(key.as_bytes()));
-    ClientRequest::Get(Get { ring, key, n: 3, r, timeout_ms: 30_000, sloppy: false })
+    ClientRequest::Get(Get { ring, key, n: 3, r, timeout_ms: 30_000, sloppy: false }, Default::default())
 }
 
 /// A put without a context. All puts from this function are repetitions of one operation.
@@ -37,21 +37,24 @@ fn put(cluster: &SimCluster, value: &str, w: u16, ttl_ms: Option<u64>) -> Client
     let (body, durability) = (PutBody::Value(value.to_owned().into()), Durability::Memory);
     let (context, n, timeout_ms, forwarded) = (None, 3, 30_000, false);
     let sloppy = false;
-    ClientRequest::Put(Put {
-        ring,
-        key,
-        body,
-        context,
-        n,
-        w,
-        op,
-        timeout_ms,
-        forwarded,
-        durability,
-        expires: ttl_ms.map(Expiry::After),
-        sloppy,
-        written: None,
-    })
+    ClientRequest::Put(
+        Put {
+            ring,
+            key,
+            body,
+            context,
+            n,
+            w,
+            op,
+            timeout_ms,
+            forwarded,
+            durability,
+            expires: ttl_ms.map(Expiry::After),
+            sloppy,
+            written: None,
+        },
+        Default::default(),
+    )
 }
 
 /// The result of a get from all owners through this server.
@@ -364,10 +367,10 @@ async fn only_values_expire_and_within_bounds() {
 
     // The server itself also refuses such a request from another client program.
     let mut deletion = put(&cluster, "v", 2, Some(1));
-    let ClientRequest::Put(Put { body, .. }) = &mut deletion else { panic!("it is a put") };
+    let ClientRequest::Put(Put { body, .. }, _) = &mut deletion else { panic!("it is a put") };
     *body = PutBody::Tombstone;
     let mut too_late = put(&cluster, "v", 2, None);
-    let ClientRequest::Put(Put { expires, .. }) = &mut too_late else { panic!("it is a put") };
+    let ClientRequest::Put(Put { expires, .. }, _) = &mut too_late else { panic!("it is a put") };
     *expires = Some(Expiry::At(EXPIRES_MAX + 1));
     let wrong = [put(&cluster, "v", 2, Some(0)), put(&cluster, "v", 2, Some(u64::MAX)), too_late, deletion];
     for request in wrong {

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::helpers::register_stage::wall_ms;
-use crate::helpers::stage::{A_MOMENT, CALLER, CLIENT, NUMBERING, Stage, address, index, name};
+use crate::helpers::stage::{A_MOMENT, CALLER, CLIENT, Stage, address, index, name};
 
 const REPLY_LEN_MAX: usize = 1 << 16;
 const PAGE_CACHE_LEN: usize = 1 << 20;
@@ -91,13 +91,8 @@ impl Redis {
     }
 
     pub(crate) async fn with_reply_bytes_max(client: &Client, reply_bytes_max: usize) -> Self {
-        let config = Config { reply_bytes_max, numbering: NUMBERING, ..Config::default() };
+        let config = Config { reply_bytes_max, ..Config::default() };
         Self::with_config(client, StoryMachine::default(), config).await
-    }
-
-    /// Reports to these metrics. Its client has not fetched the view yet.
-    pub(crate) fn with_metrics(client: &Client, metrics: Arc<dkvs_redis::Metrics>) -> Self {
-        Self::serve(client, StoryMachine::default(), Config { metrics, ..Config::default() })
     }
 
     /// The front end in the process of a server. Its client has the letter in lower case.
@@ -147,7 +142,7 @@ impl Redis {
     }
 
     async fn on(client: &Client, machine: StoryMachine) -> Self {
-        let config = Config { flush: Some(true), numbering: NUMBERING, ..Config::default() };
+        let config = Config { flush: Some(true), ..Config::default() };
         Self::with_config(client, machine, config).await
     }
 
@@ -239,7 +234,7 @@ async fn link(stage: &Stage, server: char, client: &Client, config: Config) -> C
     client.driver().set_wall_clock(Arc::new(wall_ms));
     client.driver().link_locally(vec![(name(server), stage.server(server).local())]).await;
     config.inbox.watch(vec![stage.server(server).metrics()]);
-    Config { numbering: stage.own_numbering(server), ..config }
+    config
 }
 
 /// Lets a server pass the requests of other front ends to its own, once it has one.

@@ -75,7 +75,11 @@ pub(crate) fn prepare(number: u64) -> Phase {
 pub(crate) fn accept(number: u64, value: &'static str) -> Phase {
     let version = 1_000 * wall_ms();
     let state = State { value: Some(Value::string(value)), version, time: version, ..State::default() };
-    Phase::Accept(Accepted::new(Ballot { round: round(number), step: 1 }, &state).bytes().clone())
+    Phase::Accept {
+        state: Accepted::new(Ballot { round: round(number), step: 1 }, &state).bytes().clone(),
+        purpose: None,
+        delta: None,
+    }
 }
 
 /// The value, "-" for none, or "?" without an answer.

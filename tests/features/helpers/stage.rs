@@ -12,7 +12,6 @@ use dkvs::{Client, ClientConfig};
 use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::record::{OpId, Record};
 use dkvs_core::membership::view::{Layout, View};
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
@@ -20,6 +19,7 @@ use dkvs_metrics::Source;
 use dkvs_net::{CallOptions, Endpoint, EndpointConfig};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, Put, PutBody};
+use dkvs_proto::message::replica::Entry;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::NameReport;
 use dkvs_proto::message::{Answer, Durability, Request};
@@ -43,9 +43,6 @@ pub(crate) const LONG: Duration = Duration::from_secs(30);
 pub(crate) const CLIENT: char = 'Y';
 pub(crate) const CALLER: char = 'Z';
 
-/// The numbering of a story whose settings name none: database 0 has quorum keys, and 1 to 15 have registers.
-pub(crate) const NUMBERING: Numbering = Numbering::Old(Db0::Quorum);
-
 type Running = Rc<Server>;
 
 pub(crate) struct Stage {
@@ -54,8 +51,6 @@ pub(crate) struct Stage {
     settings: fn(&mut ServerConfig),
     disks: RefCell<BTreeMap<char, Arc<TestDisk>>>,
     servers: RefCell<BTreeMap<char, Running>>,
-    /// What each server has been told about the numbering of its data.
-    numberings: RefCell<BTreeMap<char, Numbering>>,
     caller: Endpoint,
     /// Each start and each put needs a number of its own.
     number: Cell<u64>,
@@ -71,8 +66,8 @@ pub(crate) fn play_with(first: Layout, settings: fn(&mut ServerConfig), story: i
     LocalSet::new().block_on(&runtime, async {
         let network = Arc::<Network>::default();
         let caller = Endpoint::start(network.port(address(CALLER)), endpoint(), 0);
-        let (disks, servers, numberings, number) = Default::default();
-        let stage = Stage { network, first, settings, disks, servers, numberings, caller, number };
+        let (disks, servers, number) = Default::default();
+        let stage = Stage { network, first, settings, disks, servers, caller, number };
         for server in 'A'..='D' {
             stage.start(server, None).await;
         }
@@ -105,9 +100,9 @@ impl Stage {
         (config.quorum, config.endpoint) = (quorum, endpoint());
         (config.timeout_max, config.reap_interval) = (Duration::from_secs(2), Duration::from_secs(2));
         config.is_original = true;
-        config.numbering = NUMBERING;
+        // That closes the Redis databases 0 to 15, so each story has to choose the kind of its keys.
+        config.has_old_numbers = true;
         (self.settings)(&mut config);
-        self.numberings.borrow_mut().insert(server, config.numbering);
         let (port, disk) = (self.network.port(address(server)), Arc::new(disk));
         let running = Server::start(port, disk.clone(), start, Vec::new(), config).await.unwrap();
         self.disks.borrow_mut().insert(server, disk);
@@ -130,11 +125,6 @@ impl Stage {
 
     pub(crate) fn disk(&self, server: char) -> Arc<TestDisk> {
         self.disks.borrow()[&server].clone()
-    }
-
-    /// The numbering in a server's settings, which need not be the cluster's.
-    pub(crate) fn own_numbering(&self, server: char) -> Numbering {
-        self.numberings.borrow()[&server]
     }
 
     pub(crate) fn link(&self, one: char, others: &str, link: Link) {
@@ -180,7 +170,7 @@ impl Stage {
 
     pub(crate) async fn view(&self, at: char) -> View {
         let answer = self.call(at, Request::Admin(AdminRequest::Ring)).await;
-        let Some(Answer::Admin(AdminAnswer::Ring(report))) = answer else { panic!("{answer:?}") };
+        let Some(Answer::Admin(AdminAnswer::Ring(report, _))) = answer else { panic!("{answer:?}") };
         View::try_from(&report.view).unwrap()
     }
 
@@ -229,13 +219,13 @@ impl Stage {
             sloppy: false,
             written: None,
         };
-        self.coordinate(at, ClientRequest::Put(put)).await
+        self.coordinate(at, ClientRequest::Put(put, Default::default())).await
     }
 
     pub(crate) async fn get(&self, at: char, key: &Bytes, n: u16, r: u16) -> Result<(), Failure> {
         let get =
             Get { ring: self.ring(at).await.id(), key: key.clone(), n, r, timeout_ms: 2_000, sloppy: false };
-        self.coordinate(at, ClientRequest::Get(get)).await
+        self.coordinate(at, ClientRequest::Get(get, Default::default())).await
     }
 
     async fn coordinate(&self, at: char, request: ClientRequest) -> Result<(), Failure> {
@@ -284,7 +274,7 @@ pub(crate) fn key_of(servers: &str) -> Bytes {
 }
 
 pub(crate) fn merge(key: &Bytes) -> Ask {
-    Ask::Merge { key: key.clone(), record: record_of(key), durability: Durability::Memory, cause: Cause::Put }
+    Ask::merge(vec![Entry { key: key.clone(), record: record_of(key) }], Durability::Memory, Cause::Put, 0)
 }
 
 fn record_of(key: &[u8]) -> Bytes {

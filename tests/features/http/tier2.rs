@@ -28,7 +28,6 @@ fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
         ("DELETE /v2/keys/k?ttl=5", 400, "usage", "a deletion does not expire"),
         ("GET /v2/keys/k?n=9", 400, "usage", "n is 9; it must be at most 3, the number of servers"),
         ("PUT /v2/keys/k", 428, "usage", "?overwrite"),
-        ("PUT /v1/keys/k", 404, "not_found", "use /v2"),
         ("GET /v2", 404, "not_found", "/openapi.json"),
     ];
     for (request, status, kind, reason) in cases {

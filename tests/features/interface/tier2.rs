@@ -99,13 +99,6 @@ fn flags_and_settings_stay() {
     check_equal("flags.txt", &names);
 }
 
-/// The command lines of release 0.5.0 have it, although the help does not.
-#[test]
-fn the_hidden_flag_redis_db0_is_accepted() {
-    let (version, error) = run(Path::new("."), "dkvs-server --redis-db0 bundle --version");
-    assert!(version.contains(env!("CARGO_PKG_VERSION")), "{error}");
-}
-
 /// Three servers, and the HTTP and Redis addresses of the first.
 fn start(directory: &Path) -> (Fleet, SocketAddr, SocketAddr) {
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory, 3, "");

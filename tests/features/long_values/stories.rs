@@ -24,7 +24,7 @@ fn a_long_element_and_a_long_string_are_written_and_read() {
     play(layout(1, "A"), async |_, client| {
         let element = "e".repeat(VALUE_LEN_MAX + 1);
         let mut redis = Redis::start(&client).await;
-        for select in ["SELECT 1", "SELECT 16"] {
+        for select in ["SELECT 101", "SELECT 16"] {
             for (command, reply) in [
                 (select, "+OK"),
                 (&array(&["RPUSH", "list", &element]), ":1"),

@@ -23,7 +23,7 @@ fn redis_clients_and_browsers_see_a_string_and_its_pages_go_with_it() {
         let mut redis = Redis::start(&client).await;
         for db in [1, 16] {
             let table = [
-                (&*format!("SELECT {db}"), "+OK"),
+                (&*format!("SELECT {}", dkvs_core::numbering::number_of_stored(db)), "+OK"),
                 ("SETRANGE c 1099999 x", ":1100000"),
                 ("EVAL \"return redis.call('APPEND', KEYS[1], 'yz')\" 1 c", ":1100002"),
                 ("SETRANGE b 1099999 xyz", ":1100002"),

@@ -10,6 +10,7 @@ use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::limits::VERSION_VECTOR_LEN_MAX;
 use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::reap::ForgetStep;
+use dkvs_proto::message::replica::Entry;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer};
 use dkvs_proto::message::{self, Refusal};
 use dkvs_proto::record;
@@ -224,7 +225,7 @@ async fn fill_version_vector_at_a(stage: &Stage, key: &Bytes) {
     }
     let record = record::to_vec(&Record::from_siblings(full, []).unwrap()).into();
     let durability = message::Durability::Memory;
-    let fill = Ask::Merge { key: key.clone(), record, durability, cause: Cause::Put };
+    let fill = Ask::merge(vec![Entry { key: key.clone(), record }], durability, Cause::Put, 0);
     let filled = stage.ask('A', &stage.ring('A').await, fill).await;
     assert!(matches!(filled, Some(ReplicaAnswer::Merged { .. })), "{filled:?}");
 }

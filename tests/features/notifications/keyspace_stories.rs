@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dkvs_cluster::ServerConfig;
-use dkvs_core::numbering::{Numbering, REDIS_DATABASES};
+use dkvs_core::numbering::REDIS_DATABASES;
 use futures::join;
 use tokio::time::sleep;
 
@@ -12,7 +12,7 @@ use crate::helpers::stage::{LONG, layout, play_with};
 
 fn play(story: impl AsyncFnOnce(Redis, Redis)) {
     let settings = |config: &mut ServerConfig| {
-        config.numbering = Numbering::Bundles;
+        config.has_old_numbers = false;
         give_inbox(config);
     };
     play_with(layout(3, "ABC"), settings, async |stage| {

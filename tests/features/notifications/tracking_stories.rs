@@ -4,17 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::ClientConfig;
-use dkvs_cluster::ServerConfig;
-use dkvs_commands::tree::PageLimits;
-use dkvs_core::eviction::Eviction;
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::{Redis, bundle_owners};
 use crate::helpers::register_stage::{play, wall_ms};
-use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, layout, play_with};
+use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, layout};
 
 pub(super) async fn select(front_end: &Redis, db: u8) -> Redis {
     let mut redis = front_end.another();
@@ -90,12 +86,12 @@ fn a_key_that_has_just_changed_is_not_invalidated_for_that_change() {
 fn an_invalidation_comes_after_the_read_and_before_the_reply_to_the_clients_own_write() {
     play(layout(3, "ABC"), async |_, client| {
         let front_end = Redis::start(&client).await;
-        for db in [0, 1, 16] {
+        for db in [100, 101, 16] {
             let mut redis = tracker(&front_end, db, "").await;
             assert_eq!(talk(&mut redis, "GET a; SET a 1; GET a; DEL a").await, "_ !a +OK 1 !a :1", "{db}");
             assert_eq!(talk(&mut redis, "GET a; MULTI; SET a 3; UNWATCH; EXEC").await, "_ +OK !a *2 +OK +OK");
             assert_eq!(talk(&mut redis, "GET a; FLUSHDB").await, "3 !a +OK", "{db}");
-            if db == 0 {
+            if db == 100 {
                 continue;
             }
             let read_and_write = talk(&mut redis, "MULTI; GET a; SET a 4; EXEC").await
@@ -272,20 +268,5 @@ fn the_keys_of_a_connection_leave_the_table_with_it() {
         sleep(A_MOMENT).await;
         let info = front_end.ask("INFO clients stats").await;
         assert!(info.contains("tracking_total_items:0 ") && info.contains("tracking_clients:0 "), "{info}");
-    });
-}
-
-#[test]
-fn a_bundle_with_two_names_shows_its_flags_only_under_the_name_that_its_channels_have() {
-    let settings = |config: &mut ServerConfig| config.numbering = Numbering::Old(Db0::Bundle);
-    play_with(layout(3, "ABC"), settings, async |stage| {
-        sleep(LONG).await;
-        let mut redis = Redis::at(stage, 'A', Eviction::default(), PageLimits::default()).await;
-        for (named, other) in [(0, 16), (16, 0)] {
-            talk(&mut redis, &format!("SELECT {named}; CONFIG SET notify-keyspace-events Ex")).await;
-            let shown =
-                talk(&mut redis, &format!("CONFIG GET notify-*; SELECT {other}; CONFIG GET notify-*")).await;
-            assert_eq!(shown, "*2 notify-keyspace-events xE +OK *2 notify-keyspace-events");
-        }
     });
 }

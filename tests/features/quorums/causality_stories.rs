@@ -135,21 +135,24 @@ async fn a_deleted_key_is_not_found_and_its_context_replaces_the_deletion() {
 }
 
 fn blind_put(cluster: &SimCluster, value: String, sequence: u64) -> ClientRequest {
-    ClientRequest::Put(Put {
-        ring: cluster.ring().id(),
-        key: "k".into(),
-        body: PutBody::Value(value.into()),
-        context: None,
-        n: 3,
-        w: 2,
-        op: OpId { client: 7, sequence },
-        timeout_ms: 30_000,
-        forwarded: false,
-        durability: Durability::Memory,
-        expires: None,
-        sloppy: false,
-        written: None,
-    })
+    ClientRequest::Put(
+        Put {
+            ring: cluster.ring().id(),
+            key: "k".into(),
+            body: PutBody::Value(value.into()),
+            context: None,
+            n: 3,
+            w: 2,
+            op: OpId { client: 7, sequence },
+            timeout_ms: 30_000,
+            forwarded: false,
+            durability: Durability::Memory,
+            expires: None,
+            sloppy: false,
+            written: None,
+        },
+        Default::default(),
+    )
 }
 
 /// The other owners hold a value that the coordinator has not seen. So the coordinator makes a second write
@@ -163,7 +166,7 @@ async fn a_blind_put_whose_second_write_hangs_at_its_coordinator_counts_the_othe
         client.put("k", "old").n(2).w(2).await.unwrap();
         cluster.hang_disk_after(coordinator, 1);
         let mut request = blind_put(&cluster, "new".into(), 1);
-        let ClientRequest::Put(put) = &mut request else { panic!("it is a put") };
+        let ClientRequest::Put(put, _) = &mut request else { panic!("it is a put") };
         (put.w, put.timeout_ms) = (w, 3_000);
         match cluster.ask(coordinator, request).await {
             ClientAnswer::Put(done) if w == 2 => assert!(!done.acked.contains(&coordinator), "{done:?}"),
@@ -251,7 +254,7 @@ async fn blind_puts_that_travel_together_replace_what_their_coordinator_missed()
     }
     let answers = join_all(keys.iter().zip(1..).map(|(key, sequence)| {
         let mut request = blind_put(&cluster, "new".into(), sequence);
-        let ClientRequest::Put(put) = &mut request else { panic!("it is a put") };
+        let ClientRequest::Put(put, _) = &mut request else { panic!("it is a put") };
         put.key = key.clone().into();
         cluster.ask(coordinator, request)
     }));

@@ -13,21 +13,24 @@ async fn values(client: &Client, key: &'static str) -> Vec<Option<Bytes>> {
 }
 
 fn blind_put(cluster: &Cluster, value: String, sequence: u64) -> ClientRequest {
-    ClientRequest::Put(Put {
-        ring: cluster.ring().id(),
-        key: "k".into(),
-        body: PutBody::Value(value.into()),
-        context: None,
-        n: 3,
-        w: 2,
-        op: OpId { client: 7, sequence },
-        timeout_ms: 30_000,
-        forwarded: false,
-        durability: Durability::Memory,
-        expires: None,
-        sloppy: false,
-        written: None,
-    })
+    ClientRequest::Put(
+        Put {
+            ring: cluster.ring().id(),
+            key: "k".into(),
+            body: PutBody::Value(value.into()),
+            context: None,
+            n: 3,
+            w: 2,
+            op: OpId { client: 7, sequence },
+            timeout_ms: 30_000,
+            forwarded: false,
+            durability: Durability::Memory,
+            expires: None,
+            sloppy: false,
+            written: None,
+        },
+        Default::default(),
+    )
 }
 
 /// Each put meets copies of the other one on its way. So each must replace a value that it had not seen.

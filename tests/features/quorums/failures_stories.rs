@@ -105,10 +105,10 @@ async fn a_put_passed_on_to_an_owner_that_says_nothing_and_one_that_refuses_has_
     }
     // From now on the stranger has a channel to each owner, so the put leaves at once.
     let get = Get { ring, key: "k".into(), n: 3, r: 3, timeout_ms: 10_000, sloppy: false };
-    let answer = cluster.ask(stranger, ClientRequest::Get(get)).await;
+    let answer = cluster.ask(stranger, ClientRequest::Get(get, Default::default())).await;
     assert!(matches!(answer, ClientAnswer::Get(_)), "{answer:?}");
     cluster.kill(owners[0]);
-    let answer = cluster.ask(stranger, ClientRequest::Put(put)).await;
+    let answer = cluster.ask(stranger, ClientRequest::Put(put, Default::default())).await;
     let ClientAnswer::Failed(Failure::Quorum(missed)) = answer else { panic!("{answer:?}") };
     let said: Vec<_> = missed.owners.iter().map(|(_, said)| said.clone()).collect();
     assert!(

@@ -147,21 +147,24 @@ async fn a_server_that_does_not_own_a_key_passes_a_put_on() {
     let key = "somewhere else";
     let stranger = *cluster.owners(key, 5).last().unwrap();
     let put = |forwarded| {
-        ClientRequest::Put(Put {
-            ring: cluster.ring().id(),
-            key: key.into(),
-            body: PutBody::Value("v".into()),
-            context: None,
-            n: 3,
-            w: 2,
-            op: dkvs_core::causal::record::OpId { client: 1, sequence: 1 },
-            timeout_ms: 30_000,
-            forwarded,
-            durability: Durability::default(),
-            expires: None,
-            sloppy: false,
-            written: None,
-        })
+        ClientRequest::Put(
+            Put {
+                ring: cluster.ring().id(),
+                key: key.into(),
+                body: PutBody::Value("v".into()),
+                context: None,
+                n: 3,
+                w: 2,
+                op: dkvs_core::causal::record::OpId { client: 1, sequence: 1 },
+                timeout_ms: 30_000,
+                forwarded,
+                durability: Durability::default(),
+                expires: None,
+                sloppy: false,
+                written: None,
+            },
+            Default::default(),
+        )
     };
     let answer = cluster.ask(stranger, put(false)).await;
     assert!(matches!(&answer, ClientAnswer::Put(done) if done.acked.len() >= 2), "{answer:?}");

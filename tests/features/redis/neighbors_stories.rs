@@ -34,7 +34,7 @@ fn a_commit_beyond_a_limit_fails_only_the_transaction_that_passes_it() {
             let client = stage.register_client();
             client.register(1, "k").set_collection(&list(100)).await.unwrap();
             let mut redis = Redis::start(&client).await;
-            redis.ask("SELECT 1").await;
+            redis.ask("SELECT 101").await;
             let short = script("'RPUSH', k, 'a'");
             let long = script("'RPUSH', k, ('a'):rep(1e5)");
             let replies = redis.ask_each(&[short.clone(), long, short]).await;
@@ -48,7 +48,7 @@ fn a_commit_beyond_a_limit_fails_only_the_transaction_that_passes_it() {
 fn transactions_that_pass_a_limit_only_together_all_succeed() {
     play(layout(1, "A"), async |_, client| {
         let mut redis = Redis::start(&client).await;
-        redis.ask("SELECT 1").await;
+        redis.ask("SELECT 101").await;
         let replies = redis.ask_each(&vec![script("'RPUSH', k, ('a'):rep(9e5)"); 6]).await;
         assert_eq!(replies, [":1", ":2", ":3", ":4", ":5", ":6"]);
     });
@@ -61,7 +61,7 @@ fn a_lost_page_fails_only_the_transaction_that_needs_it() {
         let (leaf, _) = stage.disk('A').entries(Keyspace::Pages).remove(5);
         damage(stage, 'A', Keyspace::Pages, leaf).await;
         let mut redis = Redis::start(&client).await;
-        redis.ask("SELECT 1").await;
+        redis.ask("SELECT 101").await;
         let replies = redis.ask_each(&["'LLEN', k", "'LPOS', k, 'a'", "'DEL', k"].map(script)).await;
         assert_eq!([&replies[0], &replies[2]], [":100", ":1"]);
         assert!(replies[1].starts_with('-'), "{replies:?}");
@@ -73,7 +73,7 @@ fn a_full_disk_refuses_only_the_transaction_that_adds() {
     play(layout(1, "A"), async |stage, client| {
         client.register(1, "k").set_collection(&list(10)).await.unwrap();
         let mut redis = Redis::start(&client).await;
-        redis.ask("SELECT 1").await;
+        redis.ask("SELECT 101").await;
         stage.disk('A').set_free_bytes(200 << 20);
         sleep(20 * A_MOMENT).await;
         let commands = ["'LTRIM', k, 1, -1", "'RPUSH', k, ('a'):rep(999)", "'LLEN', k"];

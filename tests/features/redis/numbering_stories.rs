@@ -1,24 +1,19 @@
-//! A cluster chooses the numbering of its databases once, and keeps it until its operator renumbers it.
+//! A cluster with old data keeps the databases 0 to 15 closed, until its operator opens them.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::Client;
 use dkvs_cluster::ServerConfig;
 use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::membership::features::OLDEST_PROTOCOL;
-use dkvs_core::numbering::{Db0, Numbering};
+use dkvs_core::numbering::Numbering;
 use dkvs_proto::PROTOCOL;
-use dkvs_redis::Metrics;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
 use crate::helpers::stage::{A_MOMENT, LONG, Stage, layout, name, play_with};
-
-/// Each mode of the old numbering, and the value that [`fill`] then leaves in database 0.
-const MODES: [(Db0, &str); 3] = [(Db0::Quorum, "100"), (Db0::Atomic, "116"), (Db0::Bundle, "16")];
 
 const UNDECIDED: &str = "-TRYAGAIN a new cluster serves this database once all its servers have met";
 
@@ -27,15 +22,13 @@ const UNDECIDED: &str = "-TRYAGAIN a new cluster serves this database once all i
 struct Setup {
     /// The servers whose data directories are of an earlier release.
     old: &'static str,
-    db0: Db0,
     protocol_of_c: u16,
     /// Whether D waits for a cluster, instead of being one.
     is_d_joining: bool,
     cache: Option<Cache>,
 }
 
-const NEW: Setup =
-    Setup { old: "", db0: Db0::Quorum, protocol_of_c: PROTOCOL, is_d_joining: false, cache: None };
+const NEW: Setup = Setup { old: "", protocol_of_c: PROTOCOL, is_d_joining: false, cache: None };
 const OLD: Setup = Setup { old: "ABC", ..NEW };
 
 thread_local!(static SETUP: Cell<Setup> = const { Cell::new(NEW) });
@@ -43,8 +36,7 @@ thread_local!(static SETUP: Cell<Setup> = const { Cell::new(NEW) });
 fn settings(config: &mut ServerConfig) {
     let setup = SETUP.get();
     let me = config.ring.servers()[config.me].name.clone();
-    let is_old = setup.old.chars().any(|server| name(server) == me);
-    config.numbering = if is_old { Numbering::Old(setup.db0) } else { Numbering::Bundles };
+    config.has_old_numbers = setup.old.chars().any(|server| name(server) == me);
     config.protocol = if me == name('C') { setup.protocol_of_c } else { PROTOCOL };
     config.is_joining = setup.is_d_joining && me == name('D');
     config.eviction = Eviction { caches: Vec::from_iter(setup.cache), bytes_max: 20_000 };
@@ -102,23 +94,21 @@ async fn read(front_end: &Redis, db: u8) -> Option<String> {
     reply.rsplit(' ').next().filter(|_| reply.starts_with('$')).map(String::from)
 }
 
-/// Reads the databases 0 and 1 until both have answered for a while. No answer may come from other keys.
-async fn assert_serves_only(front_end: &Redis, in_db0: &str) {
-    let mut answers = 0;
-    for (db, expected) in [(0, in_db0), (1, "101")].into_iter().cycle().take(2_000) {
-        match read(front_end, db).await {
-            Some(value) => {
-                assert_eq!(value, expected, "in database {db}");
-                answers += 1;
-            }
-            None => answers = 0,
-        }
-        if answers == 40 {
-            return;
+/// Reads the databases 0 and 1 until the front end has refused both for a while. It must never serve them.
+async fn assert_closed(front_end: &Redis) {
+    let mut refusals = 0;
+    for db in [0, 1].into_iter().cycle().take(2_000) {
+        let reply = select(front_end, db).await.ask("GET k").await;
+        assert!(!reply.starts_with('$'), "{reply} in database {db}");
+        let is_refusal = reply.starts_with(&format!("-ERR database {db} is closed"))
+            && reply.contains(&format!("Its keys are in database {}", 100 + db));
+        refusals = if is_refusal { refusals + 1 } else { 0 };
+        if refusals == 40 {
+            return assert_eq!(read(front_end, 101).await.unwrap(), "101");
         }
         sleep(A_MOMENT).await;
     }
-    panic!("the front end does not serve the databases 0 and 1");
+    panic!("the front end does not refuse the databases 0 and 1");
 }
 
 async fn count_keys(client: &Client, keys: usize) -> usize {
@@ -163,58 +153,54 @@ fn the_low_numbers_wait_until_all_founders_have_met() {
 }
 
 #[test]
-fn one_founder_with_old_data_keeps_the_old_numbering() {
+fn one_founder_with_old_data_closes_the_low_numbers() {
     for old in ["A", "B", "C"] {
         play(Setup { old, ..NEW }, async |stage| {
-            assert_eq!(numbering(stage, 'A').await, Numbering::Old(Db0::Quorum), "{old} is old");
+            assert_eq!(numbering(stage, 'A').await, Numbering::Closed, "{old} is old");
             let front_end = front_end(stage, 'A').await;
             fill(&front_end).await;
-            assert_serves_only(&front_end, "100").await;
+            assert_closed(&front_end).await;
         });
     }
 }
 
 #[test]
-fn a_refilled_disk_follows_the_old_numbering() {
-    for (db0, in_db0) in MODES {
-        play(Setup { db0, ..OLD }, async |stage| {
-            fill(&front_end(stage, 'A').await).await;
-            SETUP.set(Setup { old: "AB", ..SETUP.get() });
-            stage.link('C', "AB", Link::Cut);
-            stage.link('c', "AB", Link::Cut);
-            stage.start('C', None).await;
-            let front_end = front_end(stage, 'C').await;
-            for db in [0, 1] {
-                let refused = select(&front_end, db).await.ask("GET k").await;
-                assert!(refused.starts_with(UNDECIDED), "{refused}");
-            }
+fn a_refilled_disk_keeps_the_low_numbers_closed() {
+    play(OLD, async |stage| {
+        fill(&front_end(stage, 'A').await).await;
+        SETUP.set(Setup { old: "AB", ..SETUP.get() });
+        stage.link('C', "AB", Link::Cut);
+        stage.link('c', "AB", Link::Cut);
+        stage.start('C', None).await;
+        let front_end = front_end(stage, 'C').await;
+        for db in [0, 1] {
+            let refused = select(&front_end, db).await.ask("GET k").await;
+            assert!(refused.starts_with(UNDECIDED), "{refused}");
+        }
 
-            stage.link('C', "AB", Link::Whole);
-            stage.link('c', "AB", Link::Whole);
-            assert_serves_only(&front_end, in_db0).await;
-            sleep(2 * LONG).await;
-            assert_eq!(numbering(stage, 'C').await, Numbering::Old(db0));
-        });
-    }
+        stage.link('C', "AB", Link::Whole);
+        stage.link('c', "AB", Link::Whole);
+        assert_closed(&front_end).await;
+        sleep(2 * LONG).await;
+        assert_eq!(numbering(stage, 'C').await, Numbering::Closed);
+    });
 }
 
 #[test]
-fn a_server_that_waits_to_join_follows_the_old_numbering() {
-    for (db0, in_db0) in MODES {
-        play(Setup { db0, is_d_joining: true, ..OLD }, async |stage| {
-            fill(&front_end(stage, 'A').await).await;
-            let front_end = Redis::with_list(stage, 'D', layout(1, "D")).await;
-            assert_eq!(read(&front_end, 0).await, None);
-            stage.begin_change(layout(3, "ABCD")).await;
-            assert_serves_only(&front_end, in_db0).await;
-            assert!(stage.change_ends().await);
-            assert_eq!(numbering(stage, 'D').await, Numbering::Old(db0));
-        });
-    }
+fn a_server_that_waits_to_join_keeps_the_low_numbers_closed() {
+    play(Setup { is_d_joining: true, ..OLD }, async |stage| {
+        fill(&front_end(stage, 'A').await).await;
+        let front_end = Redis::with_list(stage, 'D', layout(1, "D")).await;
+        assert_eq!(read(&front_end, 0).await, None);
+        stage.begin_change(layout(3, "ABCD")).await;
+        assert_closed(&front_end).await;
+        assert!(stage.change_ends().await);
+        assert_eq!(numbering(stage, 'D').await, Numbering::Closed);
+    });
 }
 
 #[test]
-fn a_lone_server_that_is_added_follows_the_old_numbering_at_once() {
+fn a_lone_server_that_is_added_keeps_the_low_numbers_closed_at_once() {
     play(OLD, async |stage| {
         fill(&front_end(stage, 'A').await).await;
         let front_end = Redis::with_list(stage, 'D', layout(1, "D")).await;
@@ -222,8 +208,8 @@ fn a_lone_server_that_is_added_follows_the_old_numbering_at_once() {
         assert_eq!(numbering(stage, 'D').await, Numbering::Bundles);
         // The front end has just fetched the view, so it learns of the change only from its next request.
         stage.begin_change(layout(3, "ABCD")).await;
-        assert_eq!(numbering(stage, 'D').await, Numbering::Old(Db0::Quorum));
-        assert_serves_only(&front_end, "100").await;
+        assert_eq!(numbering(stage, 'D').await, Numbering::Closed);
+        assert_closed(&front_end).await;
     });
 }
 
@@ -238,7 +224,7 @@ fn renumbering_waits_for_the_end_of_a_membership_change() {
 
         stage.link('D', "ABC", Link::Whole);
         assert!(stage.change_ends().await);
-        assert_eq!(numbering(stage, 'A').await, Numbering::Old(Db0::Quorum));
+        assert_eq!(numbering(stage, 'A').await, Numbering::Closed);
         renumber(stage).await.unwrap();
         sleep(LONG).await;
         assert_eq!(numbering(stage, 'D').await, Numbering::Bundles);
@@ -247,7 +233,7 @@ fn renumbering_waits_for_the_end_of_a_membership_change() {
 
 #[test]
 fn renumbering_waits_for_the_upgrade_of_all_servers_which_itself_changes_no_number() {
-    play(Setup { db0: Db0::Atomic, protocol_of_c: OLDEST_PROTOCOL, ..OLD }, async |stage| {
+    play(Setup { protocol_of_c: OLDEST_PROTOCOL, ..OLD }, async |stage| {
         let error = renumber(stage).await.unwrap_err();
         assert!(error.to_string().contains("upgrade all servers first"), "{error}");
 
@@ -255,29 +241,27 @@ fn renumbering_waits_for_the_upgrade_of_all_servers_which_itself_changes_no_numb
         stage.restart('C').await;
         sleep(LONG).await;
         let features = stage.view('A').await.features();
-        assert_eq!((features.protocol(), features.numbering()), (PROTOCOL, Numbering::Old(Db0::Atomic)));
+        assert_eq!((features.protocol(), features.numbering()), (PROTOCOL, Numbering::Closed));
         renumber(stage).await.unwrap();
     });
 }
 
 #[test]
 fn renumbering_moves_no_key_and_outlasts_a_restart_on_old_directories() {
-    for (db0, in_db0) in MODES {
-        play(Setup { db0, ..OLD }, async |stage| {
-            let front_end = front_end(stage, 'A').await;
-            fill(&front_end).await;
-            assert_eq!(read(&front_end, 0).await.unwrap(), in_db0);
-            renumber(stage).await.unwrap();
-            sleep(LONG).await;
-            stage.restart('B').await;
-            stage.restart('C').await;
-            sleep(LONG).await;
-            for (db, value) in [(0, "$-1"), (1, "$-1"), (16, "16"), (100, "100"), (101, "101"), (116, "116")]
-            {
-                assert_eq!(read(&front_end, db).await.unwrap(), value, "{db0:?}");
-            }
-        });
-    }
+    play(OLD, async |stage| {
+        let front_end = front_end(stage, 'A').await;
+        fill(&front_end).await;
+        assert_closed(&front_end).await;
+        renumber(stage).await.unwrap();
+        assert_eq!(read(&front_end, 0).await.unwrap(), "$-1", "a program may start at once");
+        sleep(LONG).await;
+        stage.restart('B').await;
+        stage.restart('C').await;
+        sleep(LONG).await;
+        for (db, value) in [(0, "$-1"), (1, "$-1"), (16, "16"), (100, "100"), (101, "101"), (116, "116")] {
+            assert_eq!(read(&front_end, db).await.unwrap(), value);
+        }
+    });
 }
 
 #[test]
@@ -301,66 +285,27 @@ fn a_cache_in_database_0_of_a_new_cluster_never_costs_a_quorum_key() {
 }
 
 #[test]
-fn a_bundle_with_two_numbers_is_counted_once_and_its_events_say_16_after_renumbering() {
-    play(Setup { db0: Db0::Bundle, ..OLD }, async |stage| {
-        let mut redis = front_end(stage, 'A').await;
-        assert_eq!(redis.ask("CONFIG SET notify-keyspace-events E$").await, "+OK");
-        let mut listener = redis.another();
-        listener.ask("PSUBSCRIBE __keyevent@*__:set").await;
-        let mut writer = select(&redis, 16).await;
-        for (number, other) in [(0, 16), (16, 0)] {
-            assert_eq!(writer.ask("SET k v").await, "+OK");
-            sleep(LONG).await;
-            let heard = listener.ask("PING").await;
-            assert!(heard.contains(&format!("__keyevent@{number}__:set")), "{heard}");
-            assert!(!heard.contains(&format!("__keyevent@{other}__:set")), "{heard}");
-            let info = writer.ask("INFO keyspace").await;
-            assert!(info.contains(&format!("db{number}:keys=")), "{info}");
-            assert!(!info.contains(&format!("db{other}:")), "{info}");
-
-            renumber(stage).await.unwrap();
-            sleep(LONG).await;
-        }
-        assert_eq!(
-            writer.ask("CONFIG GET notify-keyspace-events").await,
-            "*2 $22 notify-keyspace-events $2 $E"
-        );
-        assert_eq!(redis.ask("CONFIG GET notify-keyspace-events").await, "*2 $22 notify-keyspace-events $0");
-    });
-}
-
-/// Sends commands to a front end that has just started, and returns whether 0 to 15 are in use two minutes later.
-async fn is_used_long_after(stage: &Stage, commands: &[&str]) -> bool {
-    let metrics = Arc::<Metrics>::default();
-    let mut redis = Redis::with_metrics(&stage.client(), metrics.clone());
-    for command in commands {
-        let reply = redis.ask(command).await;
-        assert!(!reply.starts_with('-'), "{command}: {reply}");
-        sleep(LONG).await;
-    }
-    sleep(Duration::from_secs(120)).await;
-    metrics.old_numbers().are_used
-}
-
-#[test]
-fn a_command_that_waits_for_the_numbering_is_a_use_of_its_number() {
+fn no_command_reaches_other_keys_from_a_closed_database() {
     play(OLD, async |stage| {
-        assert!(is_used_long_after(stage, &["GET k"]).await);
+        let front_end = Redis::start(&stage.register_client()).await;
+        fill(&front_end).await;
+        for commands in [
+            "SET k v",
+            "DBSIZE",
+            "SCAN 0",
+            "FLUSHDB",
+            "FLUSHALL",
+            "BLPOP k 0",
+            "WATCH k",
+            "EVAL \"return redis.call('GET', KEYS[1])\" 1 k",
+            "EVAL \"return redis.call('GET', 'k')\" 0",
+            "CONFIG SET notify-keyspace-events KEA",
+        ] {
+            let reply = select(&front_end, 1).await.ask(commands).await;
+            assert!(reply.contains("database 1 is closed"), "{commands}: {reply}");
+        }
+        for db in [16, 100, 101, 116] {
+            assert_eq!(read(&front_end, db).await.unwrap(), db.to_string());
+        }
     });
-}
-
-#[test]
-fn a_connection_uses_a_low_number_until_it_leaves_it() {
-    let subscribe = "SUBSCRIBE __keyspace@0__:k";
-    for (commands, is_used) in [
-        (&["PING", "GET k", "SELECT 101"][..], false),
-        (&["SELECT 1"], true),
-        (&["SELECT 101", "MULTI", "SELECT 1", "GET k", "DISCARD"], false),
-        (&["SELECT 101", subscribe], true),
-        (&[subscribe, "UNSUBSCRIBE"], false),
-    ] {
-        play(OLD, async |stage| {
-            assert_eq!(is_used_long_after(stage, commands).await, is_used, "{commands:?}");
-        });
-    }
 }

@@ -1,12 +1,13 @@
-//! Which keys the numbers of the Redis databases name, who may flush them, and how a cluster ends the old numbering.
+//! Which keys the numbers of the Redis databases name, who may flush them, and how a cluster opens closed numbers.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::atomic::{AtomicU8, Ordering};
 
-use dkvs::{ClientConfig, Numbering, OldNumbers};
+use dkvs::ClientConfig;
 use dkvs_auth::{Keys, Role};
 use dkvs_cluster::ServerConfig;
-use dkvs_core::numbering::Db0;
-use dkvs_redis::{Config, Metrics};
+use dkvs_core::eviction::Cache;
+use dkvs_proto::PROTOCOL;
+use dkvs_redis::Config;
 use dkvs_tests::keys::{credential, secrets};
 use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
@@ -120,8 +121,8 @@ async fn check_flushes(cluster: &Cluster, table: &[Flush]) {
         let mut client = front_end.connect_as_user().await;
         let exists = if expected.contains("OK") { "0" } else { "1" };
         let steps = [
-            // A command in database 0 waits until the new front end knows the numbering.
-            (&*format!("AUTH {}; EXISTS nothing", credential(Role::Write)), "0"),
+            // A command in a bundle waits until the new front end knows the view.
+            (&*format!("AUTH {}; SELECT 16; EXISTS nothing", credential(Role::Write)), "0"),
             (&format!("SELECT {db}; SET k v"), "OK"),
             (&format!("AUTH {}; SELECT {db}; {commands}", credential(role)), expected),
             ("EXISTS k", exists),
@@ -150,10 +151,10 @@ async fn the_role_write_may_flush_a_bundle_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn in_the_old_numbering_a_flush_of_a_bundle_needs_an_admin_and_the_setting() {
-    let plan = Plan { configure: |config| config.numbering = Numbering::Old(Db0::Bundle), ..Plan::of(1) };
+async fn beside_closed_numbers_a_flush_of_a_bundle_needs_an_admin_and_the_setting() {
+    let plan = Plan { configure: |config| config.has_old_numbers = true, ..Plan::of(1) };
     let table = [
-        (None, Role::Write, 0, "FLUSHDB", FORBIDDEN),
+        (None, Role::Write, 16, "FLUSHDB", FORBIDDEN),
         (Some(true), Role::Write, 17, "FLUSHDB", FORBIDDEN),
         (None, Role::Admin, 17, "FLUSHDB", SWITCHED_OFF),
         (Some(true), Role::Admin, 17, "FLUSHDB", "OK"),
@@ -181,122 +182,20 @@ async fn flushall_spares_the_keys_and_locks_of_the_library() {
     guard.release().await.unwrap();
 }
 
-// ----------------------------------------------------------------------------------------- the old numbering
-
-/// Founds a cluster with the old numbering, in which database 0 has the keys of database `twin`, and renumbers it.
-async fn renumber(configure: fn(&mut ServerConfig), twin: u8) {
-    let mut cluster = Cluster::start(Plan { configure, ..Plan::of(3) }).await;
-    let front_end = RedisFrontEnd::open(&cluster).await;
-    let get = async |db: u8| front_end.select(db).await.ask("GET k").await;
-    let lasting = [16, 100, 101, 115, 116];
-    for db in lasting {
-        assert_eq!(front_end.select(db).await.ask(&format!("SET k {db}")).await, "OK");
-    }
-    for (old, new) in [(0, twin), (1, 101), (15, 115)] {
-        assert_eq!(get(old).await, new.to_string(), "database {old}");
-    }
-
-    let library = cluster.client().await;
-    let epoch = library.cluster().await.unwrap().view.epoch;
-    library.renumber(epoch, Numbering::Bundles).await.unwrap();
-    eventually("the front end to follow", async || (get(1).await == "nil").then_some(())).await;
-    for db in [0, 1, 15] {
-        assert_eq!(front_end.select(db).await.ask("MSETNX k new other new").await, "1", "database {db}");
-    }
-    for db in lasting {
-        assert_eq!(get(db).await, db.to_string());
-    }
-
-    // The servers still start with the numbering that they were founded with.
-    for server in cluster.servers() {
-        cluster.kill(server);
-        cluster.restart(server).await;
-    }
-    cluster.settle().await;
-    assert_eq!(cluster.ring().features().numbering(), Numbering::Bundles);
-}
+// -------------------------------------------------------------------------------------------- closed numbers
 
 #[tokio::test]
-async fn renumbering_leaves_the_keys_of_the_mode_quorum_at_100() {
-    renumber(|config| config.numbering = Numbering::Old(Db0::Quorum), 100).await;
-}
-
-#[tokio::test]
-async fn renumbering_leaves_the_keys_of_the_mode_atomic_at_116() {
-    renumber(|config| config.numbering = Numbering::Old(Db0::Atomic), 116).await;
-}
-
-#[tokio::test]
-async fn renumbering_leaves_the_keys_of_the_mode_bundle_at_16() {
-    renumber(|config| config.numbering = Numbering::Old(Db0::Bundle), 16).await;
-}
-
-#[tokio::test]
-async fn a_server_reports_the_use_of_old_numbers_and_of_no_others() {
+async fn a_server_does_not_start_while_evict_from_names_a_closed_database() {
     // A plan's function cannot capture anything.
-    static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(Arc::default);
-    fn configure(config: &mut ServerConfig) {
-        config.numbering = Numbering::Old(Db0::Quorum);
-        config.old_numbers = Arc::new(|| METRICS.old_numbers());
-    }
-    let cluster = Cluster::start(Plan { configure, ..Plan::of(1) }).await;
-    let front_end = open_with(&cluster, Config { metrics: METRICS.clone(), ..Config::default() }).await;
-    let library = cluster.client().await;
-    let report = async || library.old_numbers(cluster.servers()[0]).await.unwrap();
-    eventually("the front end to know the numbering", async || {
-        report().await.followed.is_old().then_some(())
-    })
-    .await;
-
-    for db in [16, 100, 101] {
-        assert_eq!(front_end.select(db).await.ask("SET k v").await, "OK");
-    }
-    assert_eq!(
-        report().await,
-        OldNumbers { followed: Numbering::Old(Db0::Quorum), are_used: false, are_caches: false }
-    );
-    assert_eq!(front_end.select(1).await.ask("GET k").await, "v");
-    assert!(report().await.are_used, "the client has left, but may come back");
-
-    let epoch = library.cluster().await.unwrap().view.epoch;
-    library.renumber(epoch, Numbering::Bundles).await.unwrap();
-    eventually("the front end to follow", async || {
-        (report().await.followed == Numbering::Bundles).then_some(())
-    })
-    .await;
-}
-
-/// Starts a front end, with the metrics that tell whether its clients use 0 to 15.
-async fn open_with_metrics(cluster: &Cluster) -> (RedisFrontEnd, Arc<Metrics>) {
-    let metrics = Arc::<Metrics>::default();
-    let front_end = open_with(cluster, Config { metrics: metrics.clone(), ..Config::default() }).await;
-    (front_end, metrics)
-}
-
-#[tokio::test]
-async fn a_select_or_a_subscription_that_names_a_low_number_is_a_use_of_it() {
-    let plan = Plan { configure: |config| config.numbering = Numbering::Old(Db0::Bundle), ..Plan::of(1) };
-    let cluster = Cluster::start(plan).await;
-    for (commands, is_use) in [
-        ("PING; INFO; CLIENT LIST; SELECT 99", false),
-        ("SELECT 101", false),
-        ("SELECT 0", true),
-        ("SELECT 15", true),
-        ("MULTI; SELECT 1; EXEC", true),
-        ("SUBSCRIBE news", false),
-        ("SUBSCRIBE __keyevent@16__:set", false),
-        ("SELECT 16; SUBSCRIBE __keyevent@0__:set", true),
-        ("PSUBSCRIBE *", false),
-        ("PSUBSCRIBE __keyevent@*__:expired", false),
-        ("PSUBSCRIBE __keyspace@16__:*", false),
-        ("PSUBSCRIBE __keyspace@0__:*", true),
-        ("PSUBSCRIBE __key*@1__:*", true),
-        ("PSUBSCRIBE __keyspace@[0-3]*", false),
-        ("PSUBSCRIBE __keyspace@[0-3]__*", true),
-    ] {
-        let (front_end, metrics) = open_with_metrics(&cluster).await;
-        let mut client = front_end.connect_as_user().await;
-        client.last(commands).await;
-        assert_eq!(metrics.old_numbers().are_used, is_use, "{commands}");
-    }
+    static CACHE: AtomicU8 = AtomicU8::new(101);
+    let configure = |config: &mut ServerConfig| {
+        config.has_old_numbers = true;
+        config.eviction.caches = vec![Cache::Database(CACHE.load(Ordering::Relaxed))];
+        config.eviction.bytes_max = 1 << 30;
+    };
+    let mut cluster = Cluster::start(Plan { configure, ..Plan::of(3) }).await;
+    let server = cluster.servers()[0];
+    CACHE.store(1, Ordering::Relaxed);
+    let refused = cluster.upgrade(server, PROTOCOL).await.unwrap_err().to_string();
+    assert!(refused.contains("correct evict_from: database 1 is closed"), "{refused}");
 }

@@ -131,7 +131,7 @@ fn the_fields_of_a_large_hash_share_an_entry() {
             .await
             .unwrap();
         let mut redis = Redis::start(&client).await;
-        redis.ask("SELECT 1").await;
+        redis.ask("SELECT 101").await;
         warm(&mut redis, &client, "HGET h 7", "$3 old").await;
         let hits = client.driver().read_cache_hits();
         assert_eq!(redis.ask("HLEN h").await, ":2000");
@@ -158,7 +158,7 @@ fn a_few_misses_cache_all_pages_of_a_modest_collection() {
         let hash = Collection::Hash((0..4_000).map(field).collect());
         client.register(1, "h").set_collection(&hash).await.unwrap();
         let mut redis = Redis::start(&client).await;
-        redis.ask("SELECT 1").await;
+        redis.ask("SELECT 101").await;
         for number in 0..200 {
             assert_eq!(redis.ask(&format!("HGET h {number}")).await, "$3 old");
         }
@@ -223,7 +223,7 @@ fn stale_hits_of_one_key_share_the_barriers_of_their_second_try() {
 fn commands_that_cannot_use_their_entry_do_not_pause_the_cache() {
     play(layout(3, "ABC"), async |_, client| {
         let mut redis = Redis::start(&client).await;
-        redis.ask("SELECT 1").await;
+        redis.ask("SELECT 101").await;
         for number in 0..100 {
             redis.ask(&format!("SET k{number} a")).await;
         }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::StepLimits;
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -70,7 +69,7 @@ async fn insist_after(
 /// Plays a story with two front ends that reach each other. Database 0 is a bundle, and scripts take `work_time`.
 fn play_with_two_front_ends(work_time: Duration, story: impl AsyncFnOnce(Redis, Redis)) {
     let settings = |config: &mut ServerConfig| {
-        config.numbering = Numbering::Old(Db0::Bundle);
+        config.has_old_numbers = false;
         give_inbox(config);
     };
     play_with(layout(3, "ABC"), settings, async |stage| {
@@ -96,7 +95,7 @@ fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
         // The script outlasts the time for which handshakes are delayed.
         let redis = Redis::with_work_time(&client, 2 * SCRIPT_TIME).await;
         // In database 1 the other keys do not wait for the script.
-        for (db, pipeline) in [(16, plain), (17, multi), (18, &behind_read), (1, mixed)] {
+        for (db, pipeline) in [(16, plain), (17, multi), (18, &behind_read), (101, mixed)] {
             let _slow = start_script(&redis, db).await;
             assert!(insist(&redis, db, pipeline, 100).await > 5, "database {db}");
             sleep(LONG).await;
@@ -142,7 +141,7 @@ fn a_database_that_is_held_up_delays_no_health_check_no_operator_and_no_other_da
         for redis in [&first, &second] {
             assert!(timeout(A_MOMENT, redis.another().ask("HELLO 2")).await.is_err());
             for requests in
-                ["PING", "SENTINEL MASTERS", "SCRIPT KILL", "SELECT 17", "HELLO 2\r\nSELECT 1\r\nINFO"]
+                ["PING", "SENTINEL MASTERS", "SCRIPT KILL", "SELECT 17", "HELLO 2\r\nSELECT 101\r\nINFO"]
             {
                 assert!(timeout(A_MOMENT, redis.another().ask(requests)).await.is_ok(), "{requests}");
             }
@@ -199,7 +198,7 @@ fn a_script_that_outlasts_the_timeout_of_its_client_runs_once_at_a_time() {
         stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));
         let redis = Redis::with_work_time(&client, SCRIPT_TIME).await;
         let script = "EVAL \"return redis.call('INCR', 'n')\" 1 n";
-        for db in [1, 16] {
+        for db in [101, 16] {
             assert_eq!(select(&redis, db).await.ask(script).await, ":1");
             // A client that gives up after some seconds, one that goes on for a minute, and separate calls.
             for (calls, attempts, runs) in [(1, 7, 1..=1), (1, 110, 13..=16), (6, 2, 6..=6)] {
@@ -222,7 +221,7 @@ fn a_write_that_is_sent_again_in_an_outage_counts_twice_and_for_each_unknown_out
         let redis = Redis::start(&client).await;
         let owners = bundle_owners(&client, 16);
         for (db, tenths) in
-            [1, 16].into_iter().flat_map(|db| (6..90).step_by(3).map(move |tenths| (db, tenths)))
+            [101, 16].into_iter().flat_map(|db| (6..90).step_by(3).map(move |tenths| (db, tenths)))
         {
             let before = count(&redis, db, "n").await;
             let link_all = |link| {

@@ -12,8 +12,9 @@ use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use dkvs::{Client, ClientConfig, EndpointConfig, Numbering};
+use dkvs::{Client, ClientConfig, EndpointConfig};
 use dkvs_auth::{Keys, Role};
+use dkvs_core::numbering;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_tests::fleet::Fleet;
@@ -82,7 +83,7 @@ impl Servers {
         write_key(directory.path(), &secrets());
         let count = if fault == Fault::Removed { 4 } else { 3 };
         // The worst case: clients begin at the first server, which also is the proposer of their bundle.
-        let stored = Numbering::Bundles.keyspace(BUNDLE).unwrap().db();
+        let stored = numbering::keyspace(BUNDLE).unwrap().db();
         let partition = partition_of(&name_of(stored, &bundle_key(stored)));
         // The ring follows from the ports, so this takes a few tries.
         let mut fleet = loop {

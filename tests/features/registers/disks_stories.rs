@@ -136,7 +136,11 @@ fn a_damaged_state_is_not_absent_and_only_a_new_round_replaces_it() {
         let register = client.register(1, &key);
         stage.kill('C');
         register.set("old").await.unwrap();
-        let late = Phase::Accept(stage.held('B', &key).unwrap().bytes().clone());
+        let late = Phase::Accept {
+            state: stage.held('B', &key).unwrap().bytes().clone(),
+            purpose: None,
+            delta: None,
+        };
         register.set("new").await.unwrap();
         stage.kill('A');
         stage.restart('C').await;

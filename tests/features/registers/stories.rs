@@ -8,8 +8,9 @@ use dkvs::{ErrorKind, Partition, RegisterError, ServerIndex};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List, NAMESPACE_0};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List, OUTDATED_NAMESPACE};
 use dkvs_proto::message::register::{Phase, Voted};
+use dkvs_proto::message::run::RunNames;
 use dkvs_replica::registers::storage_key_of;
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
 use futures::future::{join_all, try_join_all};
@@ -266,8 +267,11 @@ fn a_value_that_nobody_reads_expires_and_is_forgotten_and_no_late_datagram_bring
     play(layout(3, "ABC"), async |stage, client| {
         let key = key_of("ABC");
         client.register(1, &key).set("v").ttl(Duration::from_secs(1)).await.unwrap();
-        let late =
-            Phase::Accept(stage.held('A', &key).or_else(|| stage.held('B', &key)).unwrap().bytes().clone());
+        let late = Phase::Accept {
+            state: stage.held('A', &key).or_else(|| stage.held('B', &key)).unwrap().bytes().clone(),
+            purpose: None,
+            delta: None,
+        };
         sleep(LONG).await;
         assert_eq!(stage.acceptors("ABC", &key), "");
         assert!(matches!(stage.vote('B', &key, late).await, Voted::TooLate(_)));
@@ -317,9 +321,8 @@ fn no_tombstone_is_forgotten_before_former_owners_have_erased_their_copies() {
 // ------------------------------------------------------------------------------------------------ listings
 
 #[test]
-fn the_new_numbering_refuses_the_listing_with_which_an_old_client_begins_a_backup() {
-    let settings = |config: &mut dkvs_cluster::ServerConfig| config.numbering = dkvs::Numbering::Bundles;
-    crate::helpers::stage::play_with(layout(3, "ABC"), settings, async |stage| {
+fn a_server_refuses_the_listing_with_which_an_old_client_begins_a_backup() {
+    crate::helpers::stage::play(layout(3, "ABC"), async |stage| {
         let client = stage.register_client();
         client.register(0, "k").set("v").await.unwrap();
         let snapshot = client.driver().snapshot();
@@ -333,12 +336,12 @@ fn the_new_numbering_refuses_the_listing_with_which_an_old_client_begins_a_backu
                 last: Partition::new(u16::MAX),
                 records_max: 100,
             };
-            let request = ClientRequest::ListRegisters { list, db };
+            let request = ClientRequest::List(list, RunNames::Registers(db));
             client.driver().ask_owner(&snapshot, owner, request, Instant::now() + LONG, false).await.unwrap()
         };
-        let refused = format!("{:?}", ask(0).await);
+        let refused = format!("{:?}", ask(OUTDATED_NAMESPACE).await);
         assert!(refused.contains("upgrade dkvs-client"), "{refused}");
-        assert!(matches!(ask(NAMESPACE_0).await, Ok(ClientAnswer::List(_))));
+        assert!(matches!(ask(0).await, Ok(ClientAnswer::List(_))));
         assert_eq!(client.register_keys(0, Partition::of_key(b"k"), 100).await.unwrap().keys, ["k"]);
     });
 }

@@ -37,10 +37,10 @@ async fn write_and_read(front_ends: &[SocketAddr], keys: &mut Vec<String>) {
     let element = "e".repeat(30_000);
     for &front_end in front_ends {
         let key = format!("key{}", keys.len());
-        for db in [0, 1, 16] {
+        for db in [100, 101, 0, 16] {
             assert_eq!(ask(front_end, db, &format!("SET {key} {element}")).await, "+OK");
         }
-        for db in [1, 16] {
+        for db in [101, 0, 16] {
             let script =
                 format!("EVAL \"return redis.call('hset', KEYS[1], '{key}', ARGV[1])\" 1 hash {element}");
             ask(front_end, db, &script).await;
@@ -48,12 +48,12 @@ async fn write_and_read(front_ends: &[SocketAddr], keys: &mut Vec<String>) {
         keys.push(key);
     }
     for &front_end in front_ends {
-        for db in [0, 1, 16] {
+        for db in [100, 101, 0, 16] {
             for key in &*keys {
                 assert_eq!(ask(front_end, db, &format!("STRLEN {key}")).await, ":30000", "{db} {key}");
             }
         }
-        for db in [1, 16] {
+        for db in [101, 0, 16] {
             assert_eq!(ask(front_end, db, "HLEN hash").await, format!(":{}", keys.len()));
         }
     }

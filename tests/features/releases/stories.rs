@@ -1,13 +1,10 @@
-//! Clusters whose stored view is older than the oldest protocol, and servers and clients that are.
+//! Clusters whose stored view is older than the oldest protocol, and servers that are.
 
 use std::cell::Cell;
 
 use dkvs_cluster::ServerConfig;
-use dkvs_commands::Command;
-use dkvs_core::causal::record::OpId;
 use dkvs_core::membership::features::{FIRST_PROTOCOL, OLDEST_PROTOCOL};
 use dkvs_core::membership::view::View;
-use dkvs_proto::message::register::Action;
 use dkvs_proto::message::view::ViewReport;
 use dkvs_proto::{PROTOCOL, codec};
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
@@ -99,18 +96,5 @@ fn no_server_works_beside_an_older_one_until_all_start_anew() {
         start_all(stage, "ABC").await;
         assert_eq!(stage.view('A').await.features().protocol(), PROTOCOL);
         stage.client().put("k", "v").w(3).await.unwrap();
-    });
-}
-
-#[test]
-fn requests_that_only_older_clients_make_are_refused_with_the_cure() {
-    play(layout(1, "A"), async |stage, client| {
-        let key = key_of("A");
-        client.register(1, &key).set("v").await.unwrap();
-        let reserve = Action::Reserve { op: OpId { client: 1, sequence: 1 }, hold_ms: 100 };
-        for action in [reserve, Action::Read(Command::FetchTimed.encode())] {
-            let answer = format!("{:?}", stage.propose('A', &key, vec![action]).await);
-            assert!(answer.contains("this client is older than 0.5.0: replace it"), "{answer}");
-        }
     });
 }

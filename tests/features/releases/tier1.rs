@@ -16,7 +16,7 @@ async fn has_redis_keys(fleet: &mut Fleet, golden: &str) {
     fleet.start(&[0]);
     has_bundle(redis).await;
     // Only a directory that began with format 12 has bundles under the low numbers.
-    let low = if format_in(golden) >= 12 { ["zero", "nil", "fifteen"] } else { ["green", "42", "nil"] };
+    let low = if format_in(golden) >= 12 { ["zero", "nil", "fifteen"] } else { ["ERR database…"; 3] };
     let table = [("GET color", low[0]), ("SELECT 1; GET counter", low[1]), ("SELECT 15; GET color", low[2])];
     RawClient::connect(redis).await.check(&table).await;
     if format_in(golden) >= 9 {
@@ -158,17 +158,4 @@ fn data_of_every_format_opens_whole() {
         }
     };
     side_by_side(goldens.chain(["store-1-both/stopped".into()]), opens);
-}
-
-#[tokio::test]
-async fn the_setting_corrects_what_a_first_start_without_it_has_recorded_for_database_0() {
-    let (_directory, mut fleet) = server_on("store-11/stopped");
-    let redis = fleet.configure_redis()[0];
-    for (setting, word) in [("", "nil"), ("redis_db0 = \"bundle\"", "word")] {
-        fleet.configure(0, setting);
-        fleet.start(&[0]);
-        RawClient::connect(redis).await.check(&[("GET last", word)]).await;
-        assert!(fleet.terminate(0).success());
-    }
-    assert!(fleet.log_since(0, 0).contains("from quorum to bundle"));
 }

@@ -176,10 +176,10 @@ async fn a_cluster_gets_newer_protocols_once_all_its_servers_speak_them() {
 }
 
 /// All entries in the store of a golden directory.
-async fn entries_of(golden: &str) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
+async fn entries_of(golden: &Path) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
     const ALL: ScanLimit = ScanLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
     let directory = tempfile::tempdir().unwrap();
-    copy(&Path::new(GOLDEN).join(golden).join("store"), directory.path(), 0);
+    copy(&golden.join("store"), directory.path(), 0);
     let store = DiskStore::open(directory.path(), &DiskConfig::default()).unwrap();
     let mut entries = Vec::new();
     for keyspace in Keyspace::ALL {
@@ -192,21 +192,21 @@ async fn entries_of(golden: &str) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
 
 /// A cluster on golden directories. Its servers run in this process, because only there can
 /// the names in their view lead to free ports.
-async fn golden_cluster(golden: &str, now_ms: i64) -> Cluster {
+pub(super) async fn golden_cluster(golden: impl AsRef<Path>, now_ms: i64) -> Cluster {
     let servers = (7_301..=7_303).map(|port| ServerEntry::new(name("localhost", port), 16));
     let mut cluster = Cluster::start(Plan::with(servers.collect())).await;
     let servers = cluster.servers();
     servers.iter().for_each(|&server| cluster.kill(server));
-    for (&server, number) in servers.iter().zip(1..) {
+    for (&server, number) in servers.iter().zip(["1", "2", "3"]) {
         cluster.skew_clock(server, now_ms - WALL_MS);
-        cluster.restart_with(server, entries_of(&format!("{golden}/{number}")).await).await;
+        cluster.restart_with(server, entries_of(&Path::new(GOLDEN).join(&golden).join(number)).await).await;
     }
     cluster.settle().await;
     cluster
 }
 
 /// A client of a golden cluster, once it has the newest protocol and all its servers vote.
-async fn golden_client(cluster: &Cluster) -> Client {
+pub(super) async fn golden_client(cluster: &Cluster) -> Client {
     let addresses: Vec<_> = cluster.servers().iter().map(|&server| cluster.address(server)).collect();
     let port = Port::for_calls(&addresses).unwrap();
     let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
@@ -272,7 +272,7 @@ async fn a_cluster_with_bundles_and_streams_is_upgraded_under_load_and_has_long_
 
     let mut load = Load::default();
     load.add_bundle(redis.select(16).await);
-    for db in [1, 16] {
+    for db in [101, 16] {
         load.add_stream(redis.select(db).await);
         let mut reader = redis.select(db).await;
         load.add("golden".into(), async move |_| {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use dkvs_auth::{Keys, Role, Secrets};
 use dkvs_cluster::ServerConfig;
-use dkvs_core::membership::features::REVOCATIONS_PROTOCOL;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{CallOptions, Endpoint, EndpointConfig};
 use dkvs_proto::message::Request;
@@ -149,26 +148,5 @@ fn a_leftover_server_of_an_earlier_cluster_revokes_nothing() {
         stage.start('A', Some(leftover)).await;
         sleep(2 * LONG).await;
         assert_eq!(refusers("ABC"), "A");
-    });
-}
-
-#[test]
-fn the_names_spread_when_the_last_server_is_upgraded() {
-    thread_local!(static PROTOCOL: RefCell<u16> = const { RefCell::new(REVOCATIONS_PROTOCOL - 1) });
-    let settings = |config: &mut ServerConfig| {
-        with_key(config);
-        config.protocol = PROTOCOL.with_borrow(|protocol| *protocol);
-    };
-    play_with(layout(3, "ABC"), settings, async |stage| {
-        sleep(LONG).await;
-        PROTOCOL.set(REVOCATIONS_PROTOCOL);
-        stage.restart('A').await;
-        revoke_at('A').await;
-        stage.restart('B').await;
-        sleep(LONG).await;
-        assert_eq!(refusers("ABC"), "A", "C would not understand the message");
-        stage.restart('C').await;
-        sleep(50 * A_MOMENT).await;
-        assert_eq!(refusers("ABC"), "ABC");
     });
 }

@@ -15,21 +15,24 @@ use dkvs_tests::{PATIENCE, SILENCE_MAX};
 pub(crate) const WITH_KEY: &str = "cluster_key = \"cluster.key\"\nmemory = true";
 
 pub(crate) fn put(ring: RingId, client: u64) -> Request {
-    Request::Client(ClientRequest::Put(Put {
-        ring,
-        key: "k".into(),
-        body: PutBody::Value("v".into()),
-        context: None,
-        n: 3,
-        w: 1,
-        op: OpId { client, sequence: 1 },
-        timeout_ms: 1_000,
-        forwarded: false,
-        durability: Durability::default(),
-        expires: None,
-        sloppy: false,
-        written: None,
-    }))
+    Request::Client(ClientRequest::Put(
+        Put {
+            ring,
+            key: "k".into(),
+            body: PutBody::Value("v".into()),
+            context: None,
+            n: 3,
+            w: 1,
+            op: OpId { client, sequence: 1 },
+            timeout_ms: 1_000,
+            forwarded: false,
+            durability: Durability::default(),
+            expires: None,
+            sloppy: false,
+            written: None,
+        },
+        Default::default(),
+    ))
 }
 
 pub(crate) async fn client_with(fleet: &Fleet, credential: Credential) -> Client {

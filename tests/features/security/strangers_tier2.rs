@@ -10,8 +10,6 @@ use dkvs_core::causal::version::Dot;
 use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::merkle::EntryHash;
-use dkvs_core::numbering::Numbering;
-use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::position::Partition;
@@ -21,7 +19,8 @@ use dkvs_net::{Port, Socket};
 use dkvs_proto::context;
 use dkvs_proto::context::ContextKeys;
 use dkvs_proto::frame::{FRAME_HEADER_LEN, Frame, FrameHeader, Kind, OLDEST_LEN};
-use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
+use dkvs_proto::message::admin::StatedNumbering;
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::barrier::{Barrier, CachedGets};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Read, ReadMany, Token};
 use dkvs_proto::message::edit::Edit;
@@ -30,6 +29,7 @@ use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
+use dkvs_proto::message::replica::Entry;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest, Revoked};
 use dkvs_proto::message::run::{ReadRun, RunNames, RunPart, WriteRun};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
@@ -274,15 +274,11 @@ fn requests() -> Vec<(Role, Request)> {
     let op = OpId { client: 1, sequence: 1 };
     let stamp = Stamp { op, acknowledged: 0, sent_ms: 0, is_repeated: false };
     let change = Action::Change { command: "".into(), condition: Condition::Always, stamp };
-    let commit = Action::Commit { command: "".into(), version: 0, stamp, has_your_time: true };
-    let commit_for =
-        Action::CommitFor { command: "".into(), version: 0, stamp, has_your_time: true, effect: Effect::Job };
+    let commit = Action::Commit { command: "".into(), version: 0, stamp, has_your_time: true, effect: None };
     let changes = [
         change,
         commit,
-        commit_for,
         Action::ChangeAbove { command: "".into(), condition: Condition::Always, stamp, above: 0 },
-        Action::Reserve { op, hold_ms: 1 },
         Action::ReserveStored { op, hold_ms: 1 },
         Action::ReserveLong { op, hold_ms: 1 },
         Action::Release(op),
@@ -306,7 +302,6 @@ fn requests() -> Vec<(Role, Request)> {
             items_max: 1,
             with_values: true,
         })),
-        Request::Client(ClientRequest::ListItems(list.clone())),
         Request::Client(ClientRequest::ReadRun(ReadRun {
             list: list.clone(),
             names: RunNames::Keys,
@@ -315,12 +310,9 @@ fn requests() -> Vec<(Role, Request)> {
         Request::Client(ClientRequest::ReadPages(read_pages)),
         Request::Client(ClientRequest::LargestCollections),
         Request::Client(ClientRequest::ReadRegisters(registers)),
-        Request::Client(ClientRequest::ListRegisters { list: list.clone(), db: 1 }),
-        Request::Client(ClientRequest::ScopedGet(get.clone(), Scoped::default())),
-        Request::Admin(AdminRequest::Ring.aware()),
-        Request::Client(ClientRequest::Get(get)),
+        Request::Client(ClientRequest::Get(get, Default::default())),
         Request::Client(ClientRequest::Read(read)),
-        Request::Client(ClientRequest::List(list)),
+        Request::Client(ClientRequest::List(list, RunNames::Keys)),
         Request::Client(ClientRequest::ReadMany(many)),
         Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Address)),
         Request::Admin(AdminRequest::Ring),
@@ -342,23 +334,19 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::EvictionGoal(16),
         AdminRequest::OldNumbers,
         AdminRequest::Revoke(Vec::new()),
-        AdminRequest::Renumber { epoch, numbering: Numbering::Bundles },
-        AdminRequest::Cluster.aware(),
-        AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
-        AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
+        AdminRequest::Renumber { epoch, numbering: StatedNumbering::Bundles },
         AdminRequest::ExplainRegister { ring, name: key.into() },
         AdminRequest::RecoverRegisters { epoch },
     ];
     let (durability, cause, record) = (Durability::Memory, Cause::Put, "");
     let asks = [
-        Ask::Merge { key: key.into(), record: record.into(), durability, cause },
+        Ask::merge(vec![Entry { key: key.into(), record: record.into() }], durability, cause, 0),
         Ask::Fetch { key: key.into(), known: EntryHash::ZERO },
         Ask::Ping,
         Ask::MergeHint { key: key.into(), record: record.into(), owner, durability, cause },
         Ask::FetchHints { key: key.into() },
         Ask::Repair(Compare::Done),
         Ask::Reap { round: 1, step: ForgetStep::Watch, keys: Vec::new() },
-        Ask::MergeMany { entries: Vec::new(), durability, cause },
         Ask::FetchMany(vec![key.into()]),
         Ask::Digests(vec![key.into()]),
         Ask::View { epoch: 0, name: "127.0.0.1:1".into() },
@@ -371,8 +359,6 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Suspects(Vec::new()),
         Ask::Quiet,
         Ask::Relay { entries: Vec::new(), durability, cause, copies: 0 },
-        Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
-        Ask::MergeDigested { entries: Vec::new(), durability, cause, copies: 0 },
         Ask::MergeRun(Vec::new()),
         Ask::DigestRun { keys: Vec::new(), removes: false },
         Ask::ReplicateRun { entries: Vec::new(), durability, cause },
@@ -382,10 +368,7 @@ fn requests() -> Vec<(Role, Request)> {
     let mut requests = vec![(Role::Write, put(ring, 1)), (Role::Admin, propose(Action::Settle))];
     requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Publish(Vec::new())))));
     requests.push((Role::Write, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Spread(Vec::new())))));
-    let Request::Client(ClientRequest::Put(plain)) = put(ring, 2) else { panic!("it is a put") };
-    requests.push((Role::Write, Request::Client(ClientRequest::ScopedPut(plain, Scoped::default()))));
-    requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages.clone()))));
-    requests.push((Role::Write, Request::Client(ClientRequest::WritePagesFor(write_pages, Effect::Job))));
+    requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages, Effect::Job))));
     requests.push((Role::Write, Request::Client(ClientRequest::OutcomesSoFar(op))));
     let run = WriteRun { ring, owner, are_registers: false, durability, writes: Vec::new() };
     requests.push((Role::Write, Request::Client(ClientRequest::WriteRun(run))));
@@ -403,7 +386,6 @@ fn requests() -> Vec<(Role, Request)> {
     let between_front_ends = [
         FrontEndAsk::LongSteps,
         FrontEndAsk::KillScript(1),
-        FrontEndAsk::Abandoned(Vec::new()),
         held_up,
         forward,
         FrontEndAsk::Scripts { last_flush: 0, ask: ScriptsAsk::Flush },
@@ -435,104 +417,89 @@ fn requests() -> Vec<(Role, Request)> {
 fn place(request: &Request) -> usize {
     match request {
         Request::Client(request) => match request {
-            ClientRequest::Put(_) => 0,
-            ClientRequest::Get(_) => 1,
+            ClientRequest::Put(..) => 0,
+            ClientRequest::Get(..) => 1,
             ClientRequest::Read(_) => 2,
-            ClientRequest::List(_) => 3,
+            ClientRequest::List(..) => 3,
             ClientRequest::ReadMany(_) => 4,
-            ClientRequest::ReadRegisters(_) => 28,
-            ClientRequest::ListRegisters { .. } => 29,
-            ClientRequest::FrontEnd(FrontEndAsk::Publish(_)) => 39,
-            ClientRequest::FrontEnd(FrontEndAsk::Spread(_)) => 44,
-            ClientRequest::FrontEnd(FrontEndAsk::Activity) => 69,
-            ClientRequest::FrontEnd(FrontEndAsk::LongSteps) => 73,
-            ClientRequest::FrontEnd(FrontEndAsk::KillScript(_)) => 74,
-            ClientRequest::FrontEnd(FrontEndAsk::Abandoned(_)) => 75,
-            ClientRequest::FrontEnd(FrontEndAsk::HeldUp(_)) => 83,
-            ClientRequest::FrontEnd(FrontEndAsk::Forward(_)) => 87,
-            ClientRequest::FrontEnd(FrontEndAsk::Scripts { .. }) => 91,
-            ClientRequest::FrontEnd(_) => 40,
-            ClientRequest::ScopedPut(..) => 45,
-            ClientRequest::ScopedGet(..) => 46,
-            ClientRequest::Watch(_) => 54,
-            ClientRequest::CheckContext { .. } => 55,
-            ClientRequest::ReadRange(_) => 57,
-            ClientRequest::ListItems(_) => 58,
-            ClientRequest::ReadPages(_) => 59,
-            ClientRequest::WritePages(_) => 60,
-            ClientRequest::LargestCollections => 61,
-            ClientRequest::Edit(_) => 63,
-            ClientRequest::OutcomesSoFar(_) => 65,
-            ClientRequest::Barrier(_) => 66,
-            ClientRequest::WritePagesFor(..) => 72,
-            ClientRequest::ReadRun(_) => 77,
-            ClientRequest::WriteRun(_) => 79,
+            ClientRequest::ReadRegisters(_) => 5,
+            ClientRequest::FrontEnd(FrontEndAsk::Publish(_)) => 6,
+            ClientRequest::FrontEnd(FrontEndAsk::Spread(_)) => 7,
+            ClientRequest::FrontEnd(FrontEndAsk::Activity) => 8,
+            ClientRequest::FrontEnd(FrontEndAsk::LongSteps) => 9,
+            ClientRequest::FrontEnd(FrontEndAsk::KillScript(_)) => 10,
+            ClientRequest::FrontEnd(FrontEndAsk::HeldUp(_)) => 11,
+            ClientRequest::FrontEnd(FrontEndAsk::Forward(_)) => 12,
+            ClientRequest::FrontEnd(FrontEndAsk::Scripts { .. }) => 13,
+            ClientRequest::FrontEnd(_) => 14,
+            ClientRequest::Watch(_) => 15,
+            ClientRequest::CheckContext { .. } => 16,
+            ClientRequest::ReadRange(_) => 17,
+            ClientRequest::ReadPages(_) => 18,
+            ClientRequest::WritePages(..) => 19,
+            ClientRequest::LargestCollections => 20,
+            ClientRequest::Edit(_) => 21,
+            ClientRequest::OutcomesSoFar(_) => 22,
+            ClientRequest::Barrier(_) => 23,
+            ClientRequest::ReadRun(_) => 24,
+            ClientRequest::WriteRun(_) => 25,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
-                Action::Read(_) => 30,
-                Action::Change { .. } => 31,
-                Action::Reserve { .. } => 32,
-                Action::Release(_) => 33,
-                Action::Settle => 34,
-                Action::Commit { .. } => 41,
-                Action::ReserveStored { .. } => 62,
-                Action::CommitFor { .. } => 70,
-                Action::ReserveLong { .. } => 71,
-                Action::ChangeAbove { .. } => 88,
+                Action::Read(_) => 26,
+                Action::Change { .. } => 27,
+                Action::Release(_) => 28,
+                Action::Settle => 29,
+                Action::Commit { .. } => 30,
+                Action::ReserveStored { .. } => 31,
+                Action::ReserveLong { .. } => 32,
+                Action::ChangeAbove { .. } => 33,
             },
         },
         Request::Admin(request) => match request {
-            AdminRequest::Ring => 5,
-            AdminRequest::Scan { .. } => 6,
-            AdminRequest::Status => 7,
-            AdminRequest::Explain { .. } => 8,
-            AdminRequest::Cluster => 9,
-            AdminRequest::Change(_) => 10,
-            AdminRequest::Recover { .. } => 11,
-            AdminRequest::Registers => 35,
-            AdminRequest::ExplainRegister { .. } => 36,
-            AdminRequest::RecoverRegisters { .. } => 37,
-            AdminRequest::RegisterCounts => 42,
-            AdminRequest::Aware(AboutView::Ring) => 47,
-            AdminRequest::Aware(AboutView::Cluster) => 48,
-            AdminRequest::Aware(AboutView::Change(_)) => 49,
-            AdminRequest::Aware(AboutView::Recover { .. }) => 50,
-            AdminRequest::Lag => 51,
-            AdminRequest::Activity => 67,
-            AdminRequest::DiskCapacity => 68,
-            AdminRequest::Memory => 76,
-            AdminRequest::EvictionGoal(_) => 82,
-            AdminRequest::OldNumbers => 85,
-            AdminRequest::Renumber { .. } => 86,
-            AdminRequest::Revoked => 89,
-            AdminRequest::Revoke(_) => 90,
+            AdminRequest::Ring => 34,
+            AdminRequest::Scan { .. } => 35,
+            AdminRequest::Status => 36,
+            AdminRequest::Explain { .. } => 37,
+            AdminRequest::Cluster => 38,
+            AdminRequest::Change(_) => 39,
+            AdminRequest::Recover { .. } => 40,
+            AdminRequest::Registers => 41,
+            AdminRequest::ExplainRegister { .. } => 42,
+            AdminRequest::RecoverRegisters { .. } => 43,
+            AdminRequest::RegisterCounts => 44,
+            AdminRequest::Lag => 45,
+            AdminRequest::Activity => 46,
+            AdminRequest::DiskCapacity => 47,
+            AdminRequest::Memory => 48,
+            AdminRequest::EvictionGoal(_) => 49,
+            AdminRequest::OldNumbers => 50,
+            AdminRequest::Renumber { .. } => 51,
+            AdminRequest::Revoked => 52,
+            AdminRequest::Revoke(_) => 53,
         },
         Request::Replica(request) => match request.ask {
-            Ask::Merge { .. } => 12,
-            Ask::Fetch { .. } => 13,
-            Ask::Ping => 14,
-            Ask::MergeHint { .. } => 15,
-            Ask::FetchHints { .. } => 16,
-            Ask::Repair(_) => 17,
-            Ask::Reap { .. } => 18,
-            Ask::MergeMany { .. } => 19,
-            Ask::FetchMany(_) => 20,
-            Ask::View { .. } => 21,
-            Ask::Join(_) => 22,
-            Ask::Vote { .. } => 23,
-            Ask::Count => 24,
-            Ask::Counts(_) => 25,
-            Ask::CountOf(_) => 26,
-            Ask::MergeExtra { .. } => 27,
-            Ask::Register(_) => 38,
-            Ask::Suspects(_) => 43,
-            Ask::Relay { .. } => 52,
-            Ask::Quiet => 53,
-            Ask::MergeDigested { .. } => 56,
-            Ask::Digests(_) => 64,
-            Ask::MergeRun(_) => 78,
-            Ask::DigestRun { .. } => 80,
-            Ask::ReplicateRun { .. } => 81,
-            Ask::Revoked(_) => 84,
+            Ask::Merge { .. } => 54,
+            Ask::Fetch { .. } => 55,
+            Ask::Ping => 56,
+            Ask::MergeHint { .. } => 57,
+            Ask::FetchHints { .. } => 58,
+            Ask::Repair(_) => 59,
+            Ask::Reap { .. } => 60,
+            Ask::FetchMany(_) => 61,
+            Ask::View { .. } => 62,
+            Ask::Join(_) => 63,
+            Ask::Vote { .. } => 64,
+            Ask::Count => 65,
+            Ask::Counts(_) => 66,
+            Ask::CountOf(_) => 67,
+            Ask::Register(_) => 68,
+            Ask::Suspects(_) => 69,
+            Ask::Relay { .. } => 70,
+            Ask::Quiet => 71,
+            Ask::Digests(_) => 72,
+            Ask::MergeRun(_) => 73,
+            Ask::DigestRun { .. } => 74,
+            Ask::ReplicateRun { .. } => 75,
+            Ask::Revoked(_) => 76,
         },
     }
 }
@@ -575,7 +542,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=91), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..77), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -1,21 +1,21 @@
 //! A credential that is limited to some databases reaches no others by HTTP, by DKVS's own protocol, or by
 //! `dkvs-client`.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::BufRead;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use dkvs::{Bytes, Client, ClientConfig, EndpointConfig, Keys, Numbering, Partition, ServerIndex};
+use dkvs::{Bytes, Client, ClientConfig, EndpointConfig, Keys, Partition, ServerIndex};
 use dkvs_auth::Role;
 use dkvs_commands::{Command as RegisterCommand, Reply};
 use dkvs_core::causal::record::OpId;
-use dkvs_core::numbering::Db0;
 use dkvs_core::register::name_of;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List};
 use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::pages::{ReadPages, WritePages};
+use dkvs_proto::message::register::Effect;
 use dkvs_proto::message::register::{Action, Order, Outcome, Propose, ReadRegisters};
 use dkvs_proto::message::run::{ReadRun, RunNames, RunPart, RunWrite, WriteRun};
 use dkvs_proto::message::watch::{Interest, Watch};
@@ -159,41 +159,6 @@ async fn http_serves_only_the_databases_of_the_limit() {
 }
 
 #[tokio::test]
-async fn a_renumbering_ends_the_streams_and_long_polls_that_the_limit_no_longer_covers() {
-    let directory = tempfile::tempdir().unwrap();
-    let server = Server::start(directory.path()).await;
-    let admin = server.client(&credential(Role::Admin)).await;
-    let renumber = async |numbering| {
-        admin.renumber(admin.cluster().await.unwrap().view.epoch, numbering).await.unwrap();
-        assert_eq!(admin.await_numbering(numbering).await, []);
-    };
-    let get = |limit: &str, query: &str, header: &str| {
-        let mut stream = TcpStream::connect(server.web).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let headers =
-            format!("host: localhost\r\nconnection: close\r\nauthorization: Bearer {}", limited(limit));
-        let request = format!("GET /v2/registers/1/k{query} HTTP/1.1\r\n{headers}\r\n{header}\r\n\r\n");
-        stream.write_all(request.as_bytes()).unwrap();
-        BufReader::new(stream).lines().map(Result::unwrap)
-    };
-    let is_event = |line: &String| line.starts_with("data:");
-    renumber(Numbering::Old(Db0::Quorum)).await;
-    admin.register(1, "k").set("before").await.unwrap();
-    let tag =
-        get("1", "", "accept: */*").find_map(|line| Some(line.strip_prefix("etag: ")?.to_owned())).unwrap();
-    let mut poll = get("1", "?wait=60", &format!("if-none-match: {tag}"));
-    let mut lost = get("1", "", "accept: text/event-stream");
-    let mut kept = get("101", "", "accept: text/event-stream");
-    assert!(lost.find(is_event).is_some() && kept.find(is_event).is_some());
-
-    renumber(Numbering::Bundles).await;
-    admin.register(1, "k").set("after").await.unwrap();
-    assert_eq!(lost.find(is_event), None);
-    assert_eq!(poll.next().unwrap(), "HTTP/1.1 403 Forbidden");
-    assert!(kept.find(is_event).unwrap().contains("after"));
-}
-
-#[tokio::test]
 async fn each_request_is_checked_by_the_keys_that_it_touches() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(directory.path()).await;
@@ -242,9 +207,9 @@ async fn each_request_is_checked_by_the_keys_that_it_touches() {
     };
     let names = vec![own.clone(), foreign.clone()];
     for request in [
-        ClientRequest::List(list_all(&team)),
-        ClientRequest::ListItems(list_all(&team)),
-        ClientRequest::ListRegisters { list: list_all(&team), db: 2 },
+        ClientRequest::List(list_all(&team), RunNames::Keys),
+        ClientRequest::List(list_all(&team), RunNames::Items),
+        ClientRequest::List(list_all(&team), RunNames::Registers(2)),
         ClientRequest::ReadRegisters(ReadRegisters { ring, owner: OWNER, command: Bytes::new(), names }),
         propose(&team, &[&own, &foreign]),
         ClientRequest::ReadPages(ReadPages {
@@ -289,7 +254,7 @@ async fn a_listing_has_no_key_of_another_database_as_its_cursor() {
     let mut list = list_all(&team);
     let mut found = 0;
     loop {
-        let answer = ask(&team, ClientRequest::ListRegisters { list: list.clone(), db: 1 }).await;
+        let answer = ask(&team, ClientRequest::List(list.clone(), RunNames::Registers(1))).await;
         let Ok(ClientAnswer::List(listed)) = answer else { panic!("{answer:?}") };
         found += listed.keys.len();
         let Some(cursor) = listed.reached else { break };
@@ -321,7 +286,8 @@ async fn the_id_of_a_page_reaches_no_other_database() {
     assert_eq!(pages.len(), 1);
     let team = server.client(&limited("101")).await;
     assert_eq!(ask(&team, read(name_of(1, b"list"))).await, Ok(ClientAnswer::Pages(Vec::new())));
-    let upload = ClientRequest::WritePages(WritePages { name: name_of(1, b"list"), root, pages });
+    let upload =
+        ClientRequest::WritePages(WritePages { name: name_of(1, b"list"), root, pages }, Effect::Put);
     assert!(ask(&team, upload).await.is_err_and(|text| text.contains("limited to --db 101")));
 }
 

@@ -52,7 +52,7 @@ fn a_blocked_pop_takes_one_element_that_another_front_end_pushes_or_else_times_o
         let mut producer = Redis::start(&client).await;
         let mut consumer = Redis::start(&client).await;
         for redis in [&mut producer, &mut consumer] {
-            assert_eq!(redis.ask("SELECT 1").await, "+OK");
+            assert_eq!(redis.ask("SELECT 101").await, "+OK");
         }
         assert_eq!(consumer.ask("BLPOP jobs 1").await, "*-1");
         let mut pop = pin!(consumer.ask("BLPOP other jobs 0"));

@@ -102,8 +102,8 @@ fn a_write_to_a_bundle_costs_about_the_same_beside_one_awaited_key_and_beside_hu
 #[test]
 fn a_write_to_a_stream_in_a_register_costs_the_same_beside_one_reader_and_beside_many() {
     play(layout(3, "ABC"), async |stage, client| {
-        let mut writer = select(Redis::start(&client).await, 1).await;
-        let mut waiter = select(Redis::start(&waiting_client(stage)).await, 1).await;
+        let mut writer = select(Redis::start(&client).await, 101).await;
+        let mut waiter = select(Redis::start(&waiting_client(stage)).await, 101).await;
         let mut messages = Vec::new();
         for count in [1, 30] {
             let ids = words(0..count, |number| format!("9-{number}"));

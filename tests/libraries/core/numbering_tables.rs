@@ -5,31 +5,26 @@ use std::collections::BTreeSet;
 use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::keyspace::Keyspace::{self, Bundle, Quorum, Registers};
 use dkvs_core::membership::view::{Features, Layout, View, Wish};
-use dkvs_core::numbering::Numbering::{self, Bundles, Undecided};
-use dkvs_core::numbering::{Db0, parse};
+use dkvs_core::numbering::Numbering::{Bundles, Closed, Undecided};
+use dkvs_core::numbering::{self, ClosedDatabase, parse};
 use dkvs_core::register::bundle::{bundle_key, is_bundle};
 use dkvs_core::register::name_of;
 use dkvs_core::ring::{Ring, servers};
 
-const OLD_QUORUM: Numbering = Numbering::Old(Db0::Quorum);
-const OLD_ATOMIC: Numbering = Numbering::Old(Db0::Atomic);
-const OLD_BUNDLE: Numbering = Numbering::Old(Db0::Bundle);
-const DECIDED: [Numbering; 4] = [Bundles, OLD_QUORUM, OLD_ATOMIC, OLD_BUNDLE];
-const ALL: [Numbering; 5] = [Undecided, Bundles, OLD_QUORUM, OLD_ATOMIC, OLD_BUNDLE];
+const NEW: Wish = Wish { protocol: 20, is_new: true };
+const OLD: Wish = Wish { protocol: 20, is_new: false };
+
+/// The views of release 0.6.0 with old numbers, in the modes `quorum`, `atomic` and `bundle`.
+const OLD_VIEWS: [u16; 3] = [0x0013, 0x8013, 0x8093];
 
 fn layout(count: u16) -> Layout {
     let lines = Vec::from_iter((1..=count).map(|host| format!("host{host} 1 16")));
     Layout { copies: 3, servers: servers::parse(&lines.join("\n"), "").expect("a list") }
 }
 
-/// A wish as another server receives it.
-fn wish(protocol: u16, numbering: Numbering) -> Wish {
-    Wish::from_bits(Wish { protocol, numbering }.bits())
-}
-
 /// The view of three servers that have met.
-fn met(protocol: u16, numbering: Numbering) -> View {
-    View::first(layout(3)).granted(wish(protocol, numbering)).expect("a first view")
+fn met(wish: Wish) -> View {
+    View::first(layout(3)).granted(wish).expect("a first view")
 }
 
 fn growing(view: &View) -> View {
@@ -37,41 +32,18 @@ fn growing(view: &View) -> View {
 }
 
 #[test]
+fn each_keyspace_has_one_number() {
+    let numbers = [0, 15, 16, 31, 100, 101, 115, 116];
+    let keyspaces =
+        [Bundle(32), Bundle(47), Bundle(16), Bundle(31), Quorum, Registers(1), Registers(15), Registers(0)];
+    assert_eq!(numbers.map(numbering::keyspace), keyspaces.map(Some));
+    assert_eq!(keyspaces.map(numbering::number), numbers);
+    assert_eq!([32, 47, 99, 117, 255].map(numbering::keyspace), [None; 5]);
+}
+
+#[test]
 fn only_the_numbers_0_to_15_depend_on_the_numbering() {
-    for (numbering, expected) in [
-        (Undecided, [None; 3]),
-        (Bundles, [Bundle(32), Bundle(33), Bundle(47)].map(Some)),
-        (OLD_QUORUM, [Quorum, Registers(1), Registers(15)].map(Some)),
-        (OLD_ATOMIC, [Registers(0), Registers(1), Registers(15)].map(Some)),
-        (OLD_BUNDLE, [Bundle(16), Registers(1), Registers(15)].map(Some)),
-    ] {
-        assert_eq!([0, 1, 15].map(|number| numbering.keyspace(number)), expected, "{numbering:?}");
-        assert_eq!(
-            [16, 31, 100, 101, 115, 116].map(|number| numbering.keyspace(number)),
-            [Bundle(16), Bundle(31), Quorum, Registers(1), Registers(15), Registers(0)].map(Some)
-        );
-        assert_eq!([32, 47, 99, 117, 255].map(|number| numbering.keyspace(number)), [None; 5]);
-    }
-}
-
-#[test]
-fn keys_are_shown_under_their_lowest_number() {
-    for (numbering, quorum_keys, stored) in [
-        (Undecided, 100, [116, 101, 16, 0, 15]),
-        (Bundles, 100, [116, 101, 16, 0, 15]),
-        (OLD_QUORUM, 0, [116, 1, 16, 0, 15]),
-        (OLD_ATOMIC, 100, [0, 1, 16, 0, 15]),
-        (OLD_BUNDLE, 100, [116, 1, 0, 0, 15]),
-    ] {
-        assert_eq!(numbering.number(Quorum), Some(quorum_keys));
-        assert_eq!([0, 1, 16, 32, 47].map(|db| numbering.number_of_stored(db)), stored, "{numbering:?}");
-        assert_eq!(numbering.number(Bundle(32)).is_some(), numbering == Bundles);
-    }
-}
-
-#[test]
-fn each_keyspace_in_use_is_listed_once() {
-    for numbering in ALL {
+    for numbering in [Undecided, Bundles, Closed] {
         let bundles = if numbering == Bundles { 16..48 } else { 16..32 };
         assert_eq!(numbering.stored_bundles(), bundles);
         let mut listed = Vec::from_iter(numbering.databases().map(|(_, keyspace)| keyspace));
@@ -82,14 +54,20 @@ fn each_keyspace_in_use_is_listed_once() {
 }
 
 #[test]
-fn numbers_and_names_are_read() {
+fn a_closed_database_names_the_place_of_its_keys() {
+    let refusal = |keyspace| Closed.check(keyspace).unwrap_err().to_string();
+    assert!(refusal(Bundle(47)).contains("database 15 is closed"));
+    assert!(refusal(Bundle(47)).contains("Its keys are in database 115. "));
+    assert!(
+        refusal(Bundle(32)).contains("100, or in 116 if redis_db0 was atomic, or in 16 if it was bundle")
+    );
+}
+
+#[test]
+fn numbers_are_read() {
     assert_eq!(["0", "31", "100", "116"].map(parse), [0, 31, 100, 116].map(Ok));
     assert_eq!(["32", "99", "117", "256", "-1", ""].map(|text| parse(text).ok()), [None; 6]);
     assert_eq!(["116", "32"].map(|text| text.parse().ok()), [Some(Cache::Database(116)), None]);
-    let names = ["undecided", "own", "quorum", "atomic", "bundle"];
-    assert_eq!(ALL.map(Numbering::name), names);
-    assert_eq!(names.map(Numbering::named), ALL.map(Some));
-    assert_eq!(Numbering::named("bundles"), None);
 }
 
 #[test]
@@ -103,51 +81,41 @@ fn bundles_keep_their_stored_names() {
 
 #[test]
 fn a_cache_is_what_its_number_names() {
-    let eviction = Eviction { caches: [0, 2, 17].map(Cache::Database).into(), bytes_max: 1 };
-    for (numbering, expected) in [
-        (Undecided, &[Bundle(17)][..]),
-        (Bundles, &[Bundle(32), Bundle(34), Bundle(17)]),
-        (OLD_QUORUM, &[Quorum, Registers(2), Bundle(17)]),
-        (OLD_BUNDLE, &[Bundle(16), Registers(2), Bundle(17)]),
-    ] {
-        assert_eq!(Vec::from_iter(eviction.keyspaces(numbering)), expected);
-        assert_eq!(eviction.covers(Bundle(16), numbering), numbering == OLD_BUNDLE);
-    }
-    let is_low = |cache| Eviction { caches: vec![cache], bytes_max: 1 }.has_low_numbers();
-    assert_eq!(
-        [Cache::Database(15), Cache::Database(16), Cache::QuorumKeys].map(is_low),
-        [true, false, false]
-    );
+    let eviction = Eviction { caches: [17, 102, 2].map(Cache::Database).into(), bytes_max: 1 };
+    assert_eq!(Vec::from_iter(eviction.keyspaces()), [Bundle(17), Registers(2), Bundle(34)]);
+    assert_eq!([Bundles, Closed].map(|it| eviction.check_open(it)), [Ok(()), Err(ClosedDatabase(2))]);
 }
 
 #[test]
 fn views_and_wishes_keep_their_bits() {
-    for (numbering, in_view, in_wish) in [
-        (Bundles, 0x0093, 0x1013),
-        (OLD_QUORUM, 0x0013, 0x4013),
-        (OLD_ATOMIC, 0x8013, 0x8013),
-        (OLD_BUNDLE, 0x8093, 0x2013),
-    ] {
-        assert_eq!(met(19, numbering).protocol, in_view, "{numbering:?}");
-        assert_eq!((Features(in_view).protocol(), Features(in_view).numbering()), (19, numbering));
-        assert_eq!(wish(19, numbering).bits(), in_wish);
-    }
-    assert_eq!(wish(19, Undecided).bits(), 19);
-    assert_eq!(Features(1).numbering(), Undecided);
+    assert_eq!([NEW, OLD].map(|wish| met(wish).protocol), [0x0094, 0x0014]);
+    assert_eq!([NEW, OLD].map(Wish::bits), [0x1014, 0x0014]);
+    assert_eq!(
+        [0x1013, 0x2013, 0x4013, 0x8013].map(|bits| Wish::from_bits(bits).is_new),
+        [true, false, false, false]
+    );
+    assert_eq!([1, 0x0093].map(|bits| Features(bits).numbering()), [Undecided, Bundles]);
 }
 
 #[test]
-fn founders_get_the_numbering_that_all_wish_or_else_quorum_keys() {
+fn no_view_changes_what_database_0_is_at_a_server_of_the_last_release() {
+    for bits in OLD_VIEWS {
+        let old = View { protocol: bits, ..met(OLD) };
+        assert_eq!(old.features().numbering(), Closed);
+        let grown = growing(&old).finished().unwrap();
+        for view in [old.with_registers_recovered().unwrap(), grown, old.granted(NEW).unwrap()] {
+            assert_eq!(view.protocol & 0x8080, bits & 0x8080);
+        }
+    }
+}
+
+#[test]
+fn founders_open_the_low_numbers_only_if_all_are_new() {
     for (one, other, expected) in [
-        (wish(19, Bundles), wish(19, Bundles), Bundles),
-        (wish(19, Bundles), wish(19, OLD_QUORUM), OLD_QUORUM),
-        (wish(19, Bundles), wish(19, OLD_ATOMIC), OLD_QUORUM),
-        (wish(19, Bundles), wish(18, Undecided), OLD_QUORUM),
-        (wish(19, Bundles), wish(18, Bundles), OLD_QUORUM),
-        (wish(19, OLD_ATOMIC), wish(18, OLD_ATOMIC), OLD_ATOMIC),
-        (wish(19, OLD_BUNDLE), wish(19, OLD_BUNDLE), OLD_BUNDLE),
-        (wish(19, OLD_BUNDLE), wish(19, OLD_ATOMIC), OLD_QUORUM),
-        (wish(19, OLD_ATOMIC), wish(1, OLD_ATOMIC), Undecided),
+        (NEW, NEW, Bundles),
+        (NEW, OLD, Closed),
+        (OLD, OLD, Closed),
+        (NEW, Wish { protocol: 1, ..NEW }, Undecided),
     ] {
         for shared in [one.and(other), other.and(one)] {
             assert_eq!(Features(1).granted(shared).numbering(), expected, "{one:?}, {other:?}");
@@ -157,37 +125,33 @@ fn founders_get_the_numbering_that_all_wish_or_else_quorum_keys() {
 
 #[test]
 fn no_wish_changes_the_numbering_once_the_servers_have_met() {
-    for wished in ALL {
-        for numbering in DECIDED {
-            assert_eq!(met(19, numbering).features().granted(wish(19, wished)).numbering(), numbering);
-        }
-        let upgraded = met(18, OLD_ATOMIC).granted(wish(19, wished)).unwrap();
-        assert_eq!((upgraded.features().protocol(), upgraded.features().numbering()), (19, OLD_ATOMIC));
-    }
+    assert_eq!(met(Wish { protocol: 19, ..NEW }).features().granted(OLD).numbering(), Bundles);
+    assert_eq!(met(Wish { protocol: 18, ..OLD }).features().granted(NEW).numbering(), Closed);
 }
 
 #[test]
-fn renumbering_needs_protocol_19_and_a_single_layout() {
-    let old = met(19, OLD_BUNDLE);
-    for view in [View::first(layout(3)), met(18, OLD_BUNDLE), growing(&old)] {
-        assert_eq!(view.renumbered(Bundles), None);
+fn renumbering_needs_protocol_20_and_a_single_layout() {
+    let closed = met(OLD);
+    for view in [View::first(layout(3)), met(Wish { protocol: 19, ..OLD }), growing(&closed)] {
+        assert_eq!(view.renumbered(true), None);
     }
-    assert_eq!(old.renumbered(Undecided), None);
-    let new = old.renumbered(Bundles).unwrap();
-    assert_eq!((new.epoch, new.features().numbering()), (old.epoch + 1, Bundles));
-    assert_eq!(new.renumbered(OLD_ATOMIC).unwrap().features().numbering(), OLD_ATOMIC);
+    let open = closed.renumbered(true).unwrap();
+    assert_eq!((open.epoch, open.features().numbering()), (closed.epoch + 1, Bundles));
+    assert_eq!(open.renumbered(false).unwrap().features().numbering(), Closed);
 }
 
 #[test]
 fn a_new_setting_keeps_the_others_and_is_no_membership_change() {
-    let view = met(18, OLD_QUORUM).granted(wish(19, Undecided)).unwrap().renumbered(Bundles).unwrap();
+    let view = met(Wish { protocol: 18, ..OLD }).granted(OLD).unwrap().renumbered(true).unwrap();
     assert!(view.is_first_layout() && Ring::of(&view).unwrap().first_id().is_some());
 
     let grown = growing(&view).finished().unwrap();
-    assert!(!grown.is_first_layout() && !grown.granted(wish(20, Undecided)).unwrap().is_first_layout());
+    assert!(
+        !grown.is_first_layout() && !grown.granted(Wish { protocol: 21, ..OLD }).unwrap().is_first_layout()
+    );
     let recovered = grown.with_registers_recovered().unwrap();
     assert_eq!(recovered.features().numbering(), Bundles);
-    let renumbered = recovered.renumbered(OLD_QUORUM).unwrap();
+    let renumbered = recovered.renumbered(false).unwrap();
     assert!(!renumbered.is_first_layout());
     assert_eq!(renumbered.features().recoveries(), 1);
 }

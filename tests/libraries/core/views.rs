@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dkvs_core::membership::view::{DiskId, Layout, View, Wish};
-use dkvs_core::numbering::Numbering;
 use dkvs_core::quorum::scope::Quorums;
 use dkvs_core::quorum::slots::{Needed, Slots};
 use dkvs_core::quorum::{Answer, Progress};
@@ -241,7 +240,7 @@ fn a_majority_decides_except_in_epoch_0_and_where_each_vote_is_needed() {
     ] {
         let mut view = View::first(layout(2, servers));
         if is_named {
-            view = view.granted(Wish { protocol: view.protocol, numbering: Numbering::Undecided }).unwrap();
+            view = view.granted(Wish { protocol: view.protocol, is_new: false }).unwrap();
         }
         if !lost.is_empty() {
             view = view.changed(layout(2, servers), &names(lost), disks(servers)).unwrap();

@@ -111,7 +111,10 @@ impl AsyncWrite for OnPath<TcpStream> {
 /// A get whose answer has so many bytes.
 fn get(len: u32) -> Request {
     let (ring, key) = (RingId::from_bits(1), "k".into());
-    Request::Client(ClientRequest::Get(Get { ring, key, n: 1, r: 1, timeout_ms: len, sloppy: false }))
+    Request::Client(ClientRequest::Get(
+        Get { ring, key, n: 1, r: 1, timeout_ms: len, sloppy: false },
+        Default::default(),
+    ))
 }
 
 /// A caller with an open link to a server, whose service now has no permits and has started nothing.

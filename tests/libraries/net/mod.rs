@@ -53,21 +53,24 @@ fn options() -> CallOptions {
 }
 
 fn put(sequence: u64, value: impl Into<Bytes>) -> Request {
-    Request::Client(ClientRequest::Put(Put {
-        ring: RingId::from_bits(1),
-        key: "k".into(),
-        body: PutBody::Value(value.into()),
-        context: None,
-        n: 1,
-        w: 1,
-        op: OpId { client: 1, sequence },
-        timeout_ms: 1_000,
-        forwarded: false,
-        durability: Durability::default(),
-        expires: None,
-        sloppy: false,
-        written: None,
-    }))
+    Request::Client(ClientRequest::Put(
+        Put {
+            ring: RingId::from_bits(1),
+            key: "k".into(),
+            body: PutBody::Value(value.into()),
+            context: None,
+            n: 1,
+            w: 1,
+            op: OpId { client: 1, sequence },
+            timeout_ms: 1_000,
+            forwarded: false,
+            durability: Durability::default(),
+            expires: None,
+            sloppy: false,
+            written: None,
+        },
+        Default::default(),
+    ))
 }
 
 /// A request of one server to another.
@@ -116,7 +119,7 @@ impl Counting {
 
     fn answer(&self, request: Request, lease: &Lease) -> Answer {
         match request {
-            Request::Client(ClientRequest::Put(put)) => {
+            Request::Client(ClientRequest::Put(put, _)) => {
                 self.executed.lock().unwrap().push(put.op.sequence);
                 let PutBody::Value(value) = put.body else { panic!("puts of values only") };
                 put_done(value)
@@ -126,7 +129,7 @@ impl Counting {
                 let entry = ScanEntry { key: "k".into(), value, siblings: 1 };
                 Answer::Admin(AdminAnswer::Page(ScanPage { entries: vec![entry], next: None }))
             }
-            Request::Client(ClientRequest::Get(get)) => put_done(vec![b'v'; get.timeout_ms as usize]),
+            Request::Client(ClientRequest::Get(get, _)) => put_done(vec![b'v'; get.timeout_ms as usize]),
             Request::Replica(_) => {
                 self.expiries.lock().unwrap().push(lease.until());
                 Answer::Replica(ReplicaAnswer::Same)
@@ -1020,7 +1023,7 @@ impl Keeping {
 
 /// Answers a put with its value.
 fn answer_put((request, reply): (Request, Responder)) {
-    let Request::Client(ClientRequest::Put(Put { body: PutBody::Value(value), .. })) = request else {
+    let Request::Client(ClientRequest::Put(Put { body: PutBody::Value(value), .. }, _)) = request else {
         panic!("{request:?}")
     };
     reply.send(&put_done(value));

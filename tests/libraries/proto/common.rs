@@ -7,6 +7,7 @@ use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::{Body, Record, Sibling, Write};
 use dkvs_core::causal::version::{Actor, Dot, VersionVector};
 use dkvs_core::membership::view::DiskId;
+use dkvs_proto::message::admin::ScopedDefaults;
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, Change, ClusterReport, HintReport, KeyReport, Liveness, MemberState,
     Operation, PeerReport, RequestsReport, RingReport, ScanEntry, ScanPage, SiblingReport, SiblingState,
@@ -20,6 +21,7 @@ use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::reap::{ForgetStep, ReapKey};
 use dkvs_proto::message::repair::RepairAnswer;
 use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::run::RunNames;
 use dkvs_proto::message::view::{
     DiskReport, LayoutReport, NameReport, RingServer, Standing, ViewReport, VoteAnswer,
 };
@@ -84,6 +86,8 @@ fn expiry() -> impl Strategy<Value = Expiry> {
 }
 
 fn client_request() -> impl Strategy<Value = ClientRequest> {
+    let names =
+        prop_oneof![Just(RunNames::Keys), Just(RunNames::Items), any::<u8>().prop_map(RunNames::Registers)];
     let numbers = (any::<u16>(), any::<u16>(), any::<u32>(), any::<bool>(), any::<bool>());
     prop_oneof![
         (
@@ -92,24 +96,27 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
         )
             .prop_map(|((ring, key, body, context, op, numbers, durability), (expires, written))| {
                 let (n, w, timeout_ms, forwarded, sloppy) = numbers;
-                ClientRequest::Put(Put {
-                    ring,
-                    key,
-                    body,
-                    context,
-                    n,
-                    w,
-                    op,
-                    timeout_ms,
-                    forwarded,
-                    durability,
-                    expires,
-                    sloppy,
-                    written,
-                })
+                ClientRequest::Put(
+                    Put {
+                        ring,
+                        key,
+                        body,
+                        context,
+                        n,
+                        w,
+                        op,
+                        timeout_ms,
+                        forwarded,
+                        durability,
+                        expires,
+                        sloppy,
+                        written,
+                    },
+                    Default::default(),
+                )
             }),
         (ring(), bytes(), numbers).prop_map(|(ring, key, (n, r, timeout_ms, _, sloppy))| {
-            ClientRequest::Get(Get { ring, key, n, r, timeout_ms, sloppy })
+            ClientRequest::Get(Get { ring, key, n, r, timeout_ms, sloppy }, Default::default())
         }),
         (ring(), server(), bytes(), any::<bool>()).prop_map(|(ring, owner, key, with_values)| {
             ClientRequest::Read(Read { ring, owner, key, with_values })
@@ -117,7 +124,7 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
         (ring(), server(), vec(bytes(), 0..5), any::<bool>()).prop_map(|(ring, owner, keys, with_values)| {
             ClientRequest::ReadMany(ReadMany { ring, owner, keys, with_values })
         }),
-        list().prop_map(ClientRequest::List),
+        (list(), names).prop_map(|(list, names)| ClientRequest::List(list, names)),
     ]
 }
 
@@ -191,8 +198,9 @@ fn replica_request() -> impl Strategy<Value = ReplicaRequest> {
 fn ask() -> impl Strategy<Value = Ask> {
     let cause = || prop_oneof![Just(Cause::Put), Just(Cause::Background)];
     prop_oneof![
-        (bytes(), record_bytes(), durability(), cause())
-            .prop_map(|(key, record, durability, cause)| Ask::Merge { key, record, durability, cause }),
+        (bytes(), record_bytes(), durability(), cause()).prop_map(|(key, record, durability, cause)| {
+            Ask::merge(vec![Entry { key, record }], durability, cause, 0)
+        }),
         (bytes(), hash()).prop_map(|(key, known)| Ask::Fetch { key, known }),
         Just(Ask::Ping),
         (bytes(), record_bytes(), server(), durability(), cause()).prop_map(
@@ -207,11 +215,8 @@ fn ask() -> impl Strategy<Value = Ask> {
         bytes().prop_map(|key| Ask::FetchHints { key }),
         compare().prop_map(Ask::Repair),
         reap(),
-        (vec(entry(), 0..5), durability(), cause()).prop_map(|(entries, durability, cause)| Ask::MergeMany {
-            entries,
-            durability,
-            cause
-        }),
+        (vec(entry(), 0..5), durability(), cause())
+            .prop_map(|(entries, durability, cause)| Ask::merge(entries, durability, cause, 0)),
         vec(bytes(), 0..5).prop_map(Ask::FetchMany),
         (number(), text()).prop_map(|(epoch, name)| Ask::View { epoch, name }),
         view().prop_map(|view| Ask::Join(Box::new(view))),
@@ -220,11 +225,10 @@ fn ask() -> impl Strategy<Value = Ask> {
         Just(Ask::Count),
         vec((number().prop_map(DiskId::from_bits), number()), 0..3).prop_map(Ask::Counts),
         number().prop_map(|disk| Ask::CountOf(DiskId::from_bits(disk))),
-        (vec(entry(), 0..5), durability(), cause(), any::<u16>()).prop_map(
-            |(entries, durability, cause, copies)| Ask::MergeExtra { entries, durability, cause, copies }
-        ),
+        (vec(entry(), 0..5), durability(), cause(), any::<u16>())
+            .prop_map(|(entries, durability, cause, copies)| Ask::merge(entries, durability, cause, copies)),
         (vec(digested_entry(), 0..5), durability(), cause(), any::<u16>()).prop_map(
-            |(entries, durability, cause, copies)| Ask::MergeDigested { entries, durability, cause, copies }
+            |(entries, durability, cause, copies)| Ask::Merge { entries, durability, cause, copies }
         ),
     ]
 }
@@ -381,8 +385,12 @@ fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
         },
     );
     prop_oneof![
-        (view(), any::<u16>(), any::<u16>(), any::<bool>())
-            .prop_map(|(view, r, w, sloppy)| AdminAnswer::Ring(RingReport { view, r, w, sloppy })),
+        (view(), any::<u16>(), any::<u16>(), any::<bool>()).prop_map(|(view, r, w, sloppy)| {
+            AdminAnswer::Ring(
+                RingReport { view, r, w, sloppy },
+                ScopedDefaults { scope: Default::default(), quorum: [3, 2, 2] },
+            )
+        }),
         (view(), vec(member_state(), 0..5))
             .prop_map(|(view, members)| AdminAnswer::Cluster(ClusterReport { view, members })),
         number().prop_map(|epoch| AdminAnswer::Changed { epoch }),

@@ -28,8 +28,7 @@ use dkvs_proto::datagram::{DatagramKind, Header};
 use dkvs_proto::frame::{Frame, Kind};
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, Change, ClusterReport, HintReport, KeyReport, Liveness, MemberState,
-    Operation, PeerReport, RequestsReport, RingReport, ScanEntry, ScanPage, SiblingReport, SiblingState,
-    StatusReport,
+    Operation, PeerReport, RequestsReport, ScanEntry, ScanPage, SiblingReport, SiblingState, StatusReport,
 };
 use dkvs_proto::message::client::{
     ClientAnswer, ClientRequest, Expiry, Failure, Found, Get, GetDone, List, Listed, ListedKey, OwnCopy,
@@ -41,6 +40,7 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{
     Ask, Cause, DigestedEntry, Entry, ReplicaAnswer, ReplicaRequest, Revoked, RevokedName,
 };
+use dkvs_proto::message::run::RunNames;
 use dkvs_proto::message::view::{
     DiskReport, LayoutReport, NameReport, RingServer, Standing, ViewReport, VoteAnswer,
 };
@@ -214,27 +214,24 @@ fn messages() -> Vec<Golden> {
     vec![
         request(
             "client_request/put",
-            Request::Client(ClientRequest::Put(put(
-                PutBody::Value(text("value")),
-                Some(token()),
-                false,
-                Some(Expiry::After(30_000)),
-            ))),
+            Request::Client(ClientRequest::Put(
+                put(PutBody::Value(text("value")), Some(token()), false, Some(Expiry::After(30_000))),
+                Default::default(),
+            )),
         ),
         request(
             "client_request/put_tombstone",
-            Request::Client(ClientRequest::Put(put(PutBody::Tombstone, None, true, None))),
+            Request::Client(ClientRequest::Put(
+                put(PutBody::Tombstone, None, true, None),
+                Default::default(),
+            )),
         ),
         request(
             "client_request/get",
-            Request::Client(ClientRequest::Get(Get {
-                ring: ring(),
-                key: text("key"),
-                n: 5,
-                r: 300,
-                timeout_ms: 250,
-                sloppy: true,
-            })),
+            Request::Client(ClientRequest::Get(
+                Get { ring: ring(), key: text("key"), n: 5, r: 300, timeout_ms: 250, sloppy: true },
+                Default::default(),
+            )),
         ),
         request(
             "client_request/read",
@@ -247,14 +244,17 @@ fn messages() -> Vec<Golden> {
         ),
         request(
             "client_request/list",
-            Request::Client(ClientRequest::List(List {
-                ring: ring(),
-                owner: ServerIndex::new(300),
-                from: Partition::new(7),
-                after: text("key"),
-                last: Partition::new(65_535),
-                records_max: 1_000,
-            })),
+            Request::Client(ClientRequest::List(
+                List {
+                    ring: ring(),
+                    owner: ServerIndex::new(300),
+                    from: Partition::new(7),
+                    after: text("key"),
+                    last: Partition::new(65_535),
+                    records_max: 1_000,
+                },
+                RunNames::Keys,
+            )),
         ),
         request(
             "client_request/read_many",
@@ -374,12 +374,12 @@ fn messages() -> Vec<Golden> {
         ),
         replica_request(
             "replica_request/merge",
-            Ask::Merge {
-                key: text("key"),
-                record: small_record_bytes(),
-                durability: Durability::Memory,
-                cause: Cause::Put,
-            },
+            Ask::merge(
+                vec![Entry { key: text("key"), record: small_record_bytes() }],
+                Durability::Memory,
+                Cause::Put,
+                0,
+            ),
         ),
         replica_request("replica_request/fetch", Ask::Fetch { key: text("key"), known: HASH }),
         replica_request("replica_request/ping", Ask::Ping),
@@ -418,11 +418,12 @@ fn messages() -> Vec<Golden> {
         ),
         replica_request(
             "replica_request/merge_many",
-            Ask::MergeMany {
-                entries: vec![Entry { key: text("key"), record: record::to_vec(&Record::new()).into() }],
-                durability: Durability::Memory,
-                cause: Cause::Background,
-            },
+            Ask::merge(
+                vec![Entry { key: text("key"), record: record::to_vec(&Record::new()).into() }],
+                Durability::Memory,
+                Cause::Background,
+                0,
+            ),
         ),
         replica_request("replica_request/fetch_many", Ask::FetchMany(vec![text("key"), text("k")])),
         replica_request("replica_request/view", Ask::View { epoch: 8, name: "a:1".into() }),
@@ -440,16 +441,16 @@ fn messages() -> Vec<Golden> {
         replica_request("replica_request/count_of", Ask::CountOf(DiskId::from_bits(251))),
         replica_request(
             "replica_request/merge_extra",
-            Ask::MergeExtra {
-                entries: vec![Entry { key: text("key"), record: record::to_vec(&Record::new()).into() }],
-                durability: Durability::Memory,
-                cause: Cause::Background,
-                copies: 5,
-            },
+            Ask::merge(
+                vec![Entry { key: text("key"), record: record::to_vec(&Record::new()).into() }],
+                Durability::Memory,
+                Cause::Background,
+                5,
+            ),
         ),
         replica_request(
             "replica_request/merge_digested",
-            Ask::MergeDigested {
+            Ask::Merge {
                 entries: [Some(HASH), None]
                     .map(|digest| DigestedEntry {
                         key: text("key"),
@@ -553,10 +554,6 @@ fn messages() -> Vec<Golden> {
         request(
             "admin_request/recover",
             Request::Admin(AdminRequest::Recover { epoch: 8, lost: view().lost }),
-        ),
-        answer(
-            "admin_answer/ring",
-            Answer::Admin(AdminAnswer::Ring(RingReport { view: view(), r: 2, w: 2, sloppy: true })),
         ),
         answer(
             "admin_answer/status",
@@ -696,6 +693,21 @@ fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// The twins that only programs of protocol 19 send. Their messages are read, and sent in another form.
+const READ_ONLY: [&str; 11] = [
+    "client_request/put",
+    "client_request/put_tombstone",
+    "client_request/get",
+    "client_request/write_pages",
+    "replica_request/merge",
+    "replica_request/merge_many",
+    "replica_request/merge_extra",
+    "admin_request/ring",
+    "admin_request/cluster",
+    "admin_request/change",
+    "admin_request/recover",
+];
+
 #[test]
 fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
     let mut vectors = vectors();
@@ -726,7 +738,8 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
             Golden::Answer(_, answer) => answer.encode().1,
             Golden::Bytes(_, bytes) => bytes,
         };
-        assert_eq!(Some(to_hex(&bytes)), vectors.remove(name).as_deref().map(to_hex), "{name}");
+        let vector = vectors.remove(name).unwrap_or_else(|| panic!("{name} has no vector"));
+        assert_eq!(bytes == vector, !READ_ONLY.contains(&name), "{name}: {}", to_hex(&bytes));
     }
     assert_eq!(vectors, BTreeMap::new(), "vectors without a message here");
 }
@@ -797,10 +810,12 @@ fn every_message_has_a_vector() {
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 11),
         ("replica_answer", Kind::ReplicaAnswer, "", 19),
         ("admin_request", Kind::AdminRequest, "", 21),
-        ("admin_answer", Kind::AdminAnswer, "", 20),
+        ("admin_answer", Kind::AdminAnswer, "", 19),
     ] {
         let head = from_hex(head);
-        assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");
+        // The first answer to operators is retired.
+        let first = u8::from(prefix == "admin_answer");
+        assert_eq!(variants(prefix, head.len()), (first..count).collect(), "{prefix}");
         let body = [&head[..], &[count, 0, 0, 0, 0, 0, 0, 0, 0, 0]].concat();
         let read = if kind.is_request() {
             Request::decode(kind, &body).unwrap().map(drop)

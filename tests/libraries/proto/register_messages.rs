@@ -1,10 +1,9 @@
 //! Random messages and states of registers, of every sort.
 
 use dkvs_core::membership::view::DiskId;
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::register::state::{self, CHANGES_MAX, Change, Condition, Stamp, State};
 use dkvs_core::register::{ANSWER_LEN_MAX, Ballot, Kind, Value};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, OldNumbers};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, StatedNumbering};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{FrontEndAsk, Published, Topic, TopicKind};
 use dkvs_proto::message::register::{
@@ -12,6 +11,7 @@ use dkvs_proto::message::register::{
     RegisterCounts, RegisterReport, RegistersReport, Settled, Tombstone, Vote, VoteCount, Voted, Voting,
 };
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::run::RunNames;
 use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::register::Accepted;
 use proptest::collection::{vec, vec_deque};
@@ -78,7 +78,6 @@ fn action() -> impl Strategy<Value = Action> {
             condition,
             stamp
         }),
-        (op(), any::<u16>()).prop_map(|(op, hold_ms)| Action::Reserve { op, hold_ms }),
         op().prop_map(Action::Release),
         Just(Action::Settle),
     ]
@@ -101,7 +100,7 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
                 ClientRequest::Propose(Propose { ring, owner, passed_over, timeout_ms, orders })
             }
         ),
-        (list(), any::<u8>()).prop_map(|(list, db)| ClientRequest::ListRegisters { list, db }),
+        (list(), any::<u8>()).prop_map(|(list, db)| ClientRequest::List(list, RunNames::Registers(db))),
         vec(published(), 0..5).prop_map(|messages| ClientRequest::FrontEnd(FrontEndAsk::Publish(messages))),
     ]
 }
@@ -134,9 +133,9 @@ fn vote_count() -> impl Strategy<Value = VoteCount> {
 fn ask() -> impl Strategy<Value = RegisterAsk> {
     let phase = prop_oneof![
         (round(), option::of(ballot())).prop_map(|(round, known)| Phase::Prepare { round, known }),
-        bytes().prop_map(Phase::Accept),
+        bytes().prop_map(|state| Phase::Accept { state, purpose: None, delta: None }),
         (select(vec![Purpose::Background, Purpose::Read, Purpose::Job, Purpose::Lock]), bytes())
-            .prop_map(|(purpose, state)| Phase::AcceptFor(purpose, state)),
+            .prop_map(|(purpose, state)| Phase::Accept { state, purpose: Some(purpose), delta: None }),
     ];
     let vote = (bytes(), phase).prop_map(|(name, phase)| Vote { name, phase });
     let tombstone = (bytes(), ballot()).prop_map(|(name, ballot)| Tombstone { name, ballot });
@@ -166,11 +165,10 @@ fn voted() -> impl Strategy<Value = Voted> {
 
 fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
     let voting = || select(&[Voting::Yes, Voting::Checking, Voting::No][..]);
-    let db0 = option::of(select(&[Db0::Quorum, Db0::Atomic][..]));
     let refused = (text(), number()).prop_map(|(name, count)| RefusedCommand { name, count });
     prop_oneof![
-        (voting(), [(); 8].map(|()| number()), db0, vec(refused, 0..3)).prop_map(
-            |(voting, counts, redis_db0, refused_commands)| {
+        (voting(), [(); 8].map(|()| number()), vec(refused, 0..3)).prop_map(
+            |(voting, counts, refused_commands)| {
                 let [registers, tombstones, bytes, done, not_done, unknown, conflicts, refused_rounds] =
                     counts;
                 AdminAnswer::Registers(RegistersReport {
@@ -183,7 +181,7 @@ fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
                     unknown,
                     conflicts,
                     refused_rounds,
-                    redis_db0,
+                    reserved: None,
                     refused_commands,
                 })
             }
@@ -194,15 +192,12 @@ fn admin_answer() -> impl Strategy<Value = AdminAnswer> {
         (any::<u32>(), vec(number(), 0..20)).prop_map(|(partitions, databases)| {
             AdminAnswer::RegisterCounts(RegisterCounts { partitions, databases })
         }),
-        any::<[bool; 2]>().prop_map(|[are_used, are_caches]| {
-            AdminAnswer::OldNumbers(OldNumbers { followed: Numbering::Bundles, are_used, are_caches })
-        }),
     ]
 }
 
 pub(crate) fn request() -> impl Strategy<Value = Request> {
-    let old = select(&[Db0::Quorum, Db0::Atomic, Db0::Bundle][..]).prop_map(Numbering::Old);
-    let numbering = prop_oneof![Just(Numbering::Undecided), Just(Numbering::Bundles), old];
+    let old = any::<u8>().prop_map(StatedNumbering::Old);
+    let numbering = prop_oneof![Just(StatedNumbering::Bundles), Just(StatedNumbering::Closed), old];
     let admin_request = prop_oneof![
         Just(AdminRequest::Registers),
         Just(AdminRequest::RegisterCounts),

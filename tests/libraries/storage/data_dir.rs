@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use dkvs_core::numbering::Db0;
 use dkvs_migrate::migrate;
 use dkvs_storage::{Batch, DataDir, DataDirError, DiskConfig, DiskStore, Durability, Keyspace, Start, Store};
 use tempfile::TempDir;
@@ -101,9 +100,9 @@ fn a_directory_of_format_2_is_upgraded_in_place_by_its_owner_only() {
     fs::write(path.join("FORMAT"), "2\n").unwrap();
     let before = content(&path);
     assert!(refusal(&path).ends_with("has format 2 (see its file FORMAT), and must be migrated first"));
-    migrate(&path, "127.0.0.1 1235", &DiskConfig::default(), Db0::Quorum).unwrap_err();
+    migrate(&path, "127.0.0.1 1235", &DiskConfig::default()).unwrap_err();
     assert_eq!(content(&path), before);
-    let (_dir, _store, start) = migrate(&path, OWNER, &DiskConfig::default(), Db0::Quorum).unwrap();
+    let (_dir, _store, start) = migrate(&path, OWNER, &DiskConfig::default()).unwrap();
     assert_eq!(start, Start::Clean);
     assert_eq!(fs::read_to_string(path.join("FORMAT")).unwrap(), "12\n");
     assert!(path.join("store/tables/1").exists());
@@ -228,7 +227,7 @@ fn a_format_older_than_any_is_refused_with_the_remedy() {
     stop_cleanly(&path);
     fs::write(path.join("FORMAT"), "0\n").unwrap();
     assert_eq!(
-        migrate(&path, OWNER, &DiskConfig::default(), Db0::Quorum).unwrap_err().to_string(),
+        migrate(&path, OWNER, &DiskConfig::default()).unwrap_err().to_string(),
         format!(
             "data directory {} has format 0 (see its file FORMAT), which is too old for this dkvs-server: \
              the oldest format it can read is 1. Start with an empty directory, and the other servers fill it",

@@ -5,8 +5,6 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
-use dkvs::Numbering;
-use dkvs::register::Db0;
 use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 
@@ -119,12 +117,11 @@ fn an_import_from_redis_changes_a_bundle_in_use_only_with_consent() {
     let send = |commands| runtime.block_on(async { front_end.select(1).await.last(commands).await });
     send("RPUSH waiting 1; HSET job:1 data x; SET lock me EXAT 4102444800");
 
-    let cluster =
-        Cluster::start_configured(1, 1, Vec::new(), |config| config.numbering = Numbering::Old(Db0::Bundle));
+    let cluster = lone_server();
     cluster.redis(&["SELECT 16", "WATCH absent"]);
-    let import = format!("import --db 0 redis://{}/1", front_end.address());
+    let import = format!("import --db 16 redis://{}/1", front_end.address());
     assert_eq!(cluster.run(&format!("{import} --json")).json()["written"], 3);
-    cluster.check_redis(&[("LLEN waiting", "1")]);
+    cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "1")]);
 
     cluster.check_redis(&[("SELECT 16", "OK"), ("DEL waiting", "1")]);
     cluster.run(&import).says(4, "the import would add 1 key, such as \"waiting\". Add --yes");

@@ -1,17 +1,9 @@
-//! The numbers of the Redis databases: where the client shows them, and how `cluster renumber` changes them.
+//! The numbers of the Redis databases: where the client shows them, and how `cluster renumber` opens closed ones.
 
-use dkvs::Numbering;
-use dkvs::register::Db0;
-use dkvs_cluster::ServerConfig;
-use dkvs_core::eviction::{Cache, Eviction};
 use serde_json::json;
 
 use crate::helpers::cluster::{Cluster, Ran};
 use crate::registers::helpers::until;
-
-fn as_upgraded(config: &mut ServerConfig) {
-    config.numbering = Numbering::Old(Db0::Quorum);
-}
 
 fn numbering(cluster: &Cluster) -> serde_json::Value {
     cluster.run("cluster status --json").json()["redis_db0"].clone()
@@ -54,20 +46,17 @@ fn a_key_of_a_redis_client_is_found_and_counted_under_its_own_number() {
 }
 
 #[test]
-fn renumber_shows_its_plan_and_acts_only_once_and_with_yes() {
-    let cluster = Cluster::start_configured(3, 3, Vec::new(), as_upgraded);
+fn renumber_opens_the_closed_databases_only_once_and_with_yes() {
+    let cluster = Cluster::start_configured(3, 3, Vec::new(), |config| config.has_old_numbers = true);
     cluster.run_all(&["put color green", "register set lock me"]);
-    until(&cluster, "status", |ran| ran.stderr.contains("After 'dkvs-client cluster renumber'"));
-    cluster.run("keys --db 0").is(0, "color\n", "");
-    cluster.run("keys --db 1").is(0, "lock\n", "");
+    until(&cluster, "status", |ran| ran.stderr.contains("the Redis databases 0 to 15 are closed"));
+    for command in ["keys --db 1", "explain --db 1 lock", "largest --db 1"] {
+        cluster.run(command).is_usage_error("Its keys are in database 101");
+    }
 
-    let moves = json!([{"from": 0, "to": 100, "keys": 1}, {"from": 1, "to": 101, "keys": 1}]);
-    until(&cluster, "cluster renumber --dry-run --json", |ran| ran.json()["moves"] == moves);
-    cluster
-        .run("cluster renumber --dry-run")
-        .says(0, "the keys of database 1 (about 1) stay in database 101");
+    cluster.run("cluster renumber --dry-run").says(0, "open as empty bundles");
     cluster.run("cluster renumber").says(4, "add --yes");
-    assert_eq!(numbering(&cluster), "quorum");
+    assert_eq!(numbering(&cluster), "closed");
 
     until(&cluster, "cluster renumber --yes", |ran| ran.code == 0);
     until(&cluster, "keys --db 1", |ran| ran.code == 0 && ran.stdout.is_empty());
@@ -75,16 +64,5 @@ fn renumber_shows_its_plan_and_acts_only_once_and_with_yes() {
     cluster.run("keys --db 100").is(0, "color\n", "");
     cluster.run("keys --db 101").is(0, "lock\n", "");
     cluster.run("register get lock").is(0, "OK me\n", "");
-    until(&cluster, "cluster renumber", |ran| ran.code == 0 && ran.text().contains("bundles already"));
-}
-
-#[test]
-fn renumber_is_refused_while_evict_from_names_an_old_number() {
-    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| {
-        as_upgraded(config);
-        config.eviction = Eviction { caches: vec![Cache::Database(1)], bytes_max: 1 << 30 };
-    });
-    let refused = until(&cluster, "cluster renumber --yes", |ran| ran.stderr.contains("evict_from of "));
-    refused.says(4, "give it the new number");
-    assert_eq!(numbering(&cluster), "quorum");
+    until(&cluster, "cluster renumber", |ran| ran.code == 0 && ran.text().contains("open already"));
 }

@@ -1,7 +1,5 @@
 //! Importing from a server that speaks the Redis protocol. The second tier does so from a real Redis.
 
-use dkvs::Numbering;
-use dkvs::register::Db0;
 use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 
@@ -39,11 +37,11 @@ fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {
     cluster.run(&format!("import {url}/1 --db 100")).says(4, "quorum keys take only strings");
     cluster.run(&format!("import {url}/40")).is_usage_error("DKVS has no database 40");
 
-    // In the old numbering database 0 has the quorum keys.
-    let old =
-        Cluster::start_configured(1, 1, Vec::new(), |config| config.numbering = Numbering::Old(Db0::Quorum));
+    let old = Cluster::start_configured(1, 1, Vec::new(), |config| config.has_old_numbers = true);
+    old.run(&format!("import {url}/0")).is_usage_error("database 0 is closed");
     runtime.block_on(async { front_end.connect_as_user().await.check(&[("SADD tags a", "1")]).await });
-    old.run(&format!("import {url}/0")).says(4, "add --allow-loss");
-    old.run(&format!("import {url}/0 --allow-loss")).says(0, "left out 1 keys, which have the type set");
+    old.run(&format!("import {url}/0 --db 100")).says(4, "add --allow-loss");
+    old.run(&format!("import {url}/0 --db 100 --allow-loss"))
+        .says(0, "left out 1 keys, which have the type set");
     old.run("get color").is(0, "OK green\n", "");
 }

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use dkvs::Numbering;
-use dkvs::register::Db0;
+use dkvs_core::numbering::number_of_stored;
 use serde_json::{Value, json};
 
 use crate::helpers::cluster::Cluster;
@@ -125,22 +124,10 @@ fn the_size_of_a_change_includes_registers() {
     until(&cluster, add, |ran| ran.json()["bytes_moving"].as_u64() > Some(10_000));
 }
 
-#[test]
-fn status_tells_an_atomic_database_0() {
-    let atomic = Cluster::start_configured(1, 1, Vec::new(), |config| {
-        config.numbering = Numbering::Old(Db0::Atomic);
-    });
-    for status in ["status", "cluster status"] {
-        until(&atomic, status, |ran| ran.text().ends_with("Redis database 0: atomic\n"));
-    }
-    atomic.run("register add --db 0 visits").is(0, "OK 1\n", "");
-    atomic.run("keys --db 0").is(0, "visits\n", "");
-}
-
 /// Gives the registers of a file before format 7 the numbers that their namespaces have in a new cluster.
 fn renumbered(export: &str) -> String {
     (0..16).fold(export.to_owned(), |text, namespace| {
-        let number = Numbering::Bundles.number_of_stored(namespace);
+        let number = number_of_stored(namespace);
         text.replace(&format!("\"db\":{namespace},"), &format!("\"db\":{number},"))
     })
 }

@@ -7,12 +7,13 @@ use std::io;
 use dkvs::register::Value;
 use dkvs::{Bytes, WallMs};
 use dkvs_commands::transaction::KeyRecord;
+use dkvs_core::numbering;
 
 use super::outgoing::{download_key, look_up};
 use super::{IncomingBundle, ORDERS, OutgoingBundle};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::format::{expiry_in_file, number_of};
+use crate::format::expiry_in_file;
 use crate::has_expired;
 use crate::large::{Fetched, Likeness, Outgoing};
 use crate::terminal::Progress;
@@ -46,7 +47,7 @@ pub(crate) async fn compare(
 ) -> Result<(), Error> {
     let mut wanted_keys = wanted.keys()?;
     let mut progress = Progress::new(Some(ORDERS));
-    let number = number_of(wanted.db);
+    let number = numbering::number_of_stored(wanted.db);
     let likeness = wanted.likeness;
     let now = found_keys.cluster.now();
     let mut wanted = None;

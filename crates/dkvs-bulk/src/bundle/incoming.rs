@@ -12,12 +12,12 @@ use dkvs::register::{BUNDLE_LEN_MAX, BUNDLES, Kind, Register, RegisterError, STR
 use dkvs::{Bytes, WallMs};
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_commands::{EntryOrder, EventFlags};
+use dkvs_core::numbering;
 use dkvs_core::register::state::NO_TIMEKEEPER;
 
 use super::{OutgoingBundle, unreadable_spool};
 use crate::cluster::{Cluster, UNKNOWN_TIME};
 use crate::error::{Error, InputError};
-use crate::format::number_of;
 use crate::has_expired;
 use crate::large::{
     IN_MEMORY_LEN_MAX, ImportedKey, Incoming, Keep, Likeness, Pacer, Payload, Sorted, SortedReader, Sorter,
@@ -131,7 +131,7 @@ impl BundleCollector {
             return Err(InputError::Invalid(format!(
                 "the keys for database {} have more than a bundle's {BUNDLE_LEN_MAX} bytes: delete some, or use \
                  a database from 101 to 116",
-                number_of(self.db)
+                numbering::number_of_stored(self.db)
             )));
         }
         // Only an upload needs the values. A caller that verifies or compares keeps less than `Keep::Elements`.
@@ -245,7 +245,7 @@ impl IncomingBundle {
         while let Some(IncomingKey { name, mut record, .. }) = keys.next().await? {
             count += 1;
             progress.update(count, || {
-                format!("storing database {}: {} keys", number_of(self.db), grouped(count))
+                format!("storing database {}: {} keys", numbering::number_of_stored(self.db), grouped(count))
             });
             match self.spooled(&std::mem::take(&mut record.value.bytes))? {
                 Spooled::Flat(flat) => record.value.bytes = flat,
@@ -268,7 +268,7 @@ impl IncomingBundle {
         let RegisterError::Conflict { .. } = error else { return error.into() };
         Error::refusal(format!(
             "another client has written to database {} meanwhile: stop the programs that use it, and try again",
-            number_of(self.db)
+            numbering::number_of_stored(self.db)
         ))
     }
 }

@@ -1,10 +1,11 @@
 //! Collects the bundles of a file from its lines. They are known to be complete only at the end of the file.
 
 use dkvs::{Bytes, WallMs};
+use dkvs_core::numbering;
 
 use super::{BundleCollector, IncomingBundle};
 use crate::error::InputError;
-use crate::format::{RegisterLine, number_of};
+use crate::format::RegisterLine;
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::key_text;
 
@@ -28,7 +29,11 @@ impl BundleLines {
             self.end_bundle().await?;
         }
         if self.sorted.iter().any(|earlier| earlier.db == db) {
-            return Err(format!("database {} is a bundle: keep its lines together", number_of(db)).into());
+            return Err(format!(
+                "database {} is a bundle: keep its lines together",
+                numbering::number_of_stored(db)
+            )
+            .into());
         }
         let begin = || BundleCollector::new(db, self.keep, self.now, self.sorted.len());
         let current = self.current.get_or_insert_with(begin);
@@ -50,7 +55,7 @@ impl BundleLines {
         if let Some(key) = &bundle.repeated {
             return Err(format!(
                 "database {} has the key {} twice: remove one",
-                number_of(bundle.db),
+                numbering::number_of_stored(bundle.db),
                 key_text(key)
             )
             .into());

@@ -8,7 +8,6 @@ use dkvs::Bytes;
 use dkvs::register::{Kind, STRING_LEN_MAX, Value};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::{KeyRecord, WorkingCopy};
-use dkvs_core::keyspace::Keyspace;
 use dkvs_driver::register::pages::download::Download;
 use tokio::sync::Mutex;
 
@@ -38,10 +37,7 @@ pub(crate) struct OutgoingKey {
 impl<'a> OutgoingBundle<'a> {
     pub(crate) async fn open(cluster: &'a Cluster, db: u8) -> Result<Self, Error> {
         let register = cluster.client.driver().bundle(db);
-        // A restore that will end the old numbering plans with bundles that are empty, and that servers refuse so far.
-        let has_number = cluster.client.numbering().number(Keyspace::Bundle(db)).is_some();
-        let download =
-            if has_number { Download::of(Box::pin(cluster.retry(|| register.open())).await?) } else { None };
+        let download = Download::of(Box::pin(cluster.retry(|| register.open())).await?);
         Ok(Self {
             cluster,
             version: download.as_ref().map(|download| download.stored.version),

@@ -12,6 +12,7 @@ use dkvs_commands::Event;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_core::eviction::Eviction;
 use dkvs_core::keyspace::RegisterName;
+use dkvs_core::numbering;
 use dkvs_driver::register::PageMemory;
 use dkvs_metrics::Budget;
 use dkvs_resp::Reply;
@@ -27,7 +28,6 @@ use super::incoming::{Spooled, spooled_len};
 use super::seal::{BROKEN, SealJob};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::format::number_of;
 
 /// A batch ends at this many keys or bytes, so that other clients of the bundle wait only briefly for it.
 const BATCH_KEYS_MAX: usize = 2_000;
@@ -124,9 +124,15 @@ impl<'a> Patcher<'a> {
             match self.transactions.transact(RegisterName::of_bundle(db), jobs.to_vec(), watched, None).await
             {
                 Ok((results, _)) => Ok(results.is_some()),
-                Err(failure) if failure == BROKEN => Err(Error::written_by_client(number_of(db))),
+                Err(failure) if failure == BROKEN => {
+                    Err(Error::written_by_client(numbering::number_of_stored(db)))
+                }
                 Err(failure) => Err(Error::Patch {
-                    reason: format!("cannot write to database {}: {}", number_of(db), failure.text()),
+                    reason: format!(
+                        "cannot write to database {}: {}",
+                        numbering::number_of_stored(db),
+                        failure.text()
+                    ),
                     is_transient: failure.is_transient(),
                 }),
             }

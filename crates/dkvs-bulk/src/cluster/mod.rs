@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Client, Durability, Got, Numbering};
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::ClosedDatabase;
 use tokio::time::sleep;
 
 pub(crate) use self::clock::{Clock, UNKNOWN_TIME};
@@ -95,10 +97,21 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the numbering, which says what the databases 0 to 15 hold. The servers of a new cluster decide it once
-    /// they have all reached each other. Fails if that does not happen soon.
+    /// Returns whether the databases 0 to 15 are open. The servers of a new cluster decide that once they have all
+    /// reached each other. Fails if that does not happen soon.
     pub(crate) async fn decided_numbering(&self) -> Result<Numbering, Error> {
         self.require_bundles().await.map_err(Error::of_registers)?;
         Ok(self.client.numbering())
+    }
+
+    /// Fails if the database of a file's keys is closed here.
+    pub(crate) fn check_open(&self, keyspace: Keyspace) -> Result<(), String> {
+        match self.client.numbering().check(keyspace) {
+            Err(ClosedDatabase(number)) if self.client.has_registers() => Err(format!(
+                "the file has keys for database {number}, which is closed in this cluster: run 'dkvs-client cluster \
+                 renumber' first"
+            )),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 }

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use dkvs::WallMs;
+use dkvs_core::numbering;
 use serde::Serialize;
 
 pub use self::backup::Backup;
@@ -129,7 +130,7 @@ impl Export {
                 }
                 Section::Items => "the keys, and some items".into(),
                 Section::Registers(db) => {
-                    let number = self.cluster.client.numbering().number_of_stored(db);
+                    let number = numbering::number_of_stored(db);
                     format!("the keys, and a part of the databases, ending in database {number}")
                 }
             };

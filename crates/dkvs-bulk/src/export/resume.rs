@@ -52,7 +52,7 @@ pub(super) fn resume_point(
     if !first.ends_with(b"\n") && line::may_start(&first) {
         return Ok(Ok(ResumePoint::BEGINNING));
     }
-    let started = match Line::read(&first, header.line_numbering()) {
+    let started = match Line::read(&first, header.line_numbers()) {
         Ok(Line::Start(theirs))
             if theirs.is_same(header) && !(may_resume && describes_rest(&theirs, header)) =>
         {
@@ -70,7 +70,7 @@ pub(super) fn resume_point(
         let end = std::mem::replace(&mut start, earlier);
         ends.file.seek(SeekFrom::Start(start))?;
         let line = LongLine::read(BufReader::new((&mut *ends.file).take(end - start)))?;
-        let cursor = match Line::read(&line.outline, header.line_numbering()) {
+        let cursor = match Line::read(&line.outline, header.line_numbers()) {
             Ok(Line::Key { key, holds }) => {
                 let section = holds.section(&key);
                 Cursor { section, partition: section.partition_of(&key) }

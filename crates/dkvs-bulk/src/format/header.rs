@@ -1,13 +1,14 @@
 //! The first line of an export, which says what the file holds and where it comes from.
 //!
-//! From format 7 on, a line names its database as the new numbering does, whichever numbering its cluster has. Earlier
-//! formats have stored numbers, and so do lines without a header.
+//! From format 7 on, a line has the present number of its database, whichever numbers its cluster had. Earlier formats
+//! have stored numbers, and so do lines without a header.
 
 use std::collections::BTreeSet;
 
 use dkvs::{Numbering, Ring, WallMs};
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::{Db0, QUORUM_KEYS};
+use dkvs_core::numbering::{self, LOW_NUMBERS};
+use dkvs_core::register::bundle::BUNDLES;
 use serde::{Deserialize, Serialize};
 
 /// The format that exports are written in.
@@ -16,13 +17,23 @@ pub(super) const FORMAT: u32 = 7;
 /// The last format with stored numbers.
 const FORMAT_STORED: u32 = 6;
 
-/// The numbering in which each number up to 31 is the stored one.
-const STORED_NUMBERS: Numbering = Numbering::Old(Db0::Atomic);
+/// What the numbers 0 to 15 mean in a file, or have meant in its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Numbers {
+    /// The same as in every cluster.
+    Present,
+    /// 1 to 15 are the registers of these namespaces, and 0 has these keys.
+    Old(Keyspace),
+}
 
-/// The number that an export writes for the database that is stored as `db`. For a bundle it is also the number in
-/// each cluster that has the bundle, and in each earlier format.
-pub(crate) fn number_of(db: u8) -> u8 {
-    Numbering::Bundles.number_of_stored(db)
+impl Numbers {
+    pub(crate) fn keyspace(self, number: u8) -> Option<Keyspace> {
+        match self {
+            Self::Old(db0) if number == 0 => Some(db0),
+            Self::Old(_) if LOW_NUMBERS.contains(&number) => Some(Keyspace::Registers(number)),
+            Self::Old(_) | Self::Present => numbering::keyspace(number),
+        }
+    }
 }
 
 /// The format, the cluster and the time of an export.
@@ -50,8 +61,8 @@ pub(crate) struct Header {
     /// Whether the export has searched for bundles. If not, a restore keeps the bundles that the file lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) with_bundles: bool,
-    /// The [name](Numbering::name) of the cluster's numbering, if that was decided. Before format 7, only backups have
-    /// it.
+    /// The [name](Numbering::name) of the cluster's numbering, if that was decided, or what database 0 held among its
+    /// old numbers. Before format 7, only backups have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) redis_db0: Option<String>,
     /// The names of the clients that the cluster had revoked. Files before release 0.7.0 have none.
@@ -78,29 +89,43 @@ impl Header {
         }
     }
 
-    /// The numbering that the file's cluster had, if the file records it.
-    pub(crate) fn numbering(&self) -> Option<Numbering> {
-        Numbering::named(self.redis_db0.as_deref()?).filter(|numbering| *numbering != Numbering::Undecided)
+    /// The numbers of the field `db` in the file's lines.
+    pub(crate) fn line_numbers(&self) -> Numbers {
+        if self.format <= FORMAT_STORED { Numbers::Old(Keyspace::Registers(0)) } else { Numbers::Present }
     }
 
-    /// The numbering of the field `db` in the file's lines.
-    pub(crate) fn line_numbering(&self) -> Numbering {
-        if self.format <= FORMAT_STORED { STORED_NUMBERS } else { Numbering::Bundles }
-    }
-
-    /// The keys that had this number in the file's cluster, or else have it in the file's lines.
-    pub(crate) fn keyspace(&self, number: u8) -> Option<Keyspace> {
-        self.numbering().unwrap_or(self.line_numbering()).keyspace(number)
-    }
-
-    /// The number that these keys had in the file's cluster, or else have in the file's format.
-    pub(crate) fn number(&self, keyspace: Keyspace) -> u8 {
-        match self.numbering().and_then(|numbering| numbering.number(keyspace)) {
-            Some(number) => number,
-            None if self.format <= FORMAT_STORED => keyspace.db(),
-            None if keyspace == Keyspace::Quorum => QUORUM_KEYS,
-            None => number_of(keyspace.db()),
+    /// The numbers that the file's cluster had, or else those of its lines.
+    pub(crate) fn cluster_numbers(&self) -> Numbers {
+        match self.redis_db0.as_deref() {
+            Some("quorum") => Numbers::Old(Keyspace::Quorum),
+            Some("atomic") => Numbers::Old(Keyspace::Registers(0)),
+            Some("bundle") => Numbers::Old(Keyspace::Bundle(BUNDLES.start)),
+            Some(_) | None => self.line_numbers(),
         }
+    }
+
+    /// The lowest number that these keys had in the file's cluster. If the file does not tell what database 0 held,
+    /// that may have been the quorum keys too.
+    pub(crate) fn number(&self, keyspace: Keyspace) -> u8 {
+        let numbers = self.cluster_numbers();
+        if keyspace == Keyspace::Quorum && numbers != Numbers::Present && self.redis_db0.is_none() {
+            return 0;
+        }
+        let low = LOW_NUMBERS.into_iter().find(|number| numbers.keyspace(*number) == Some(keyspace));
+        low.unwrap_or_else(|| numbering::number(keyspace))
+    }
+
+    /// Names the database that has these keys now, unless that is the one that had them in the file's cluster.
+    pub(crate) fn move_in_words(&self, keyspace: Keyspace) -> Option<String> {
+        let before = self.number(keyspace);
+        let now = numbering::number(keyspace);
+        let keys = match keyspace {
+            Keyspace::Quorum => "the file's quorum keys".into(),
+            Keyspace::Registers(_) | Keyspace::Bundle(_) => {
+                format!("the keys of the file's database {before}")
+            }
+        };
+        (before != now).then(|| format!("Redis clients find {keys} in database {now}"))
     }
 
     /// Whether both headers are from the same cluster. Membership may have changed, as long as one server remains.

@@ -80,13 +80,13 @@ fn split_string(text: &[u8]) -> (&[u8], &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use dkvs::Numbering;
+    use crate::format::Numbers;
 
     use super::super::line::Line;
     use super::*;
 
     fn read(start: &str, piece: &str, times: usize, end: &str) -> Result<Line, String> {
-        Line::read(format!("{start}{}{end}", piece.repeat(times)).as_bytes(), Numbering::Bundles)
+        Line::read(format!("{start}{}{end}", piece.repeat(times)).as_bytes(), Numbers::Present)
     }
 
     #[test]
@@ -114,7 +114,7 @@ mod tests {
             (r#"{"dkvs_export_end":true}"#, r#"{ "dkvs_export_end" : true }"#),
             (r#"{"key":"k","value":"dkvs_export"}"#, r#"{ "value": "dkvs_export", "key": "k" }"#),
         ] {
-            let parse = |line: &[u8]| Line::read(line, Numbering::Bundles).unwrap();
+            let parse = |line: &[u8]| Line::read(line, Numbers::Present).unwrap();
             assert_eq!(parse(reordered.as_bytes()), parse(line.as_bytes()));
         }
     }

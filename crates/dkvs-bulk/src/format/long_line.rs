@@ -13,10 +13,11 @@ use std::io::{self, BufRead};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use dkvs::Bytes;
 use dkvs::register::{Kind, STRING_LEN_MAX};
-use dkvs::{Bytes, Numbering};
 
 use super::line::{Content, Holds, Line, RegisterLine};
+use crate::format::Numbers;
 use crate::large::Payload;
 
 /// Longest line. The values of a key have up to 64 MiB, and JSON makes text at most twice as long.
@@ -81,11 +82,11 @@ impl LongLine {
 
 impl Line {
     /// Parses an outline, and puts its values back.
-    pub(crate) fn read_outline(outline: &[u8], values: &Bytes, numbering: Numbering) -> Result<Self, String> {
+    pub(crate) fn read_outline(outline: &[u8], values: &Bytes, numbers: Numbers) -> Result<Self, String> {
         // A column of the outline is not that of the line.
         let without_column =
             |error: String| error.rsplit_once(" at column ").map_or(&*error, |it| it.0).to_owned();
-        let mut line = Self::read(outline, numbering).map_err(without_column)?;
+        let mut line = Self::read(outline, numbers).map_err(without_column)?;
         line.fill_in(values)?;
         Ok(line)
     }
@@ -230,7 +231,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Line, String> {
         let LongLine { outline, values } = LongLine::read(text.as_bytes()).unwrap();
-        Line::read_outline(&outline, &values, Numbering::Bundles)
+        Line::read_outline(&outline, &values, Numbers::Present)
     }
 
     #[test]
@@ -246,7 +247,7 @@ mod tests {
                 ),
                 format!(r#"{{"db":1,"key":"k","type":"list","elements":["value","{text}"]}}"#),
             ] {
-                let expected = Line::read(line.as_bytes(), Numbering::Bundles).unwrap();
+                let expected = Line::read(line.as_bytes(), Numbers::Present).unwrap();
                 assert!(read(&line).unwrap() == expected, "{shift}: {line:.40}");
             }
         }

@@ -30,7 +30,7 @@ pub use self::blocks::Input;
 pub(crate) use self::blocks::{Block, read_blocks, trimmed};
 pub(crate) use self::checksum::BackupWriter;
 pub(crate) use self::contents::{Contents, Name};
-pub(crate) use self::header::{Header, number_of};
+pub(crate) use self::header::{Header, Numbers};
 pub use self::line::name_json;
 pub(crate) use self::line::{Content, Holds, Line, Part, RegisterLine, Sibling, expiry_in_file};
 pub(crate) use self::long_line::LongLine;

@@ -66,10 +66,10 @@ impl Joiner {
     /// Parses a line. Returns `None` for a part that is not the last, and for a header in the middle of the file, which
     /// only announces a newer format. If the line is an outline, `values` has its values.
     pub(crate) fn read(&mut self, line: &[u8], values: Option<Bytes>) -> Result<Option<Line>, InputError> {
-        let numbering = self.header.line_numbering();
+        let numbers = self.header.line_numbers();
         let line = match values {
-            Some(values) => Line::read_outline(line, &values, numbering)?,
-            None => Line::read(line, numbering)?,
+            Some(values) => Line::read_outline(line, &values, numbers)?,
+            None => Line::read(line, numbers)?,
         };
         match line {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
@@ -194,7 +194,7 @@ impl Joined {
 
 #[cfg(test)]
 mod tests {
-    use dkvs::Numbering;
+    use crate::format::Numbers;
 
     use super::*;
 
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn parts_count_only_as_a_whole() {
         let whole =
-            Line::read(br#"{"db":101,"key":"k","type":"set","elements":["a","b"]}"#, Numbering::Bundles)
+            Line::read(br#"{"db":101,"key":"k","type":"set","elements":["a","b"]}"#, Numbers::Present)
                 .unwrap();
         assert_eq!(join(&[("k", "1,2", "b"), ("k", "2,2", "a")]), Ok(vec![whole]));
         let table: [(&[_], _); 6] = [

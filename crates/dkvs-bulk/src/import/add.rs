@@ -12,16 +12,16 @@
 use dkvs::register::{self, RegisterError};
 use dkvs::{Bytes, Context, Version};
 use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
 
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, KeyJob, change_for, check_version, create_collection, has_live, put, set};
 use crate::error::Error;
-use crate::format::{Content, Holds, RegisterLine, Sibling, number_of};
+use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::has_expired;
 use crate::large::{Payload, fetch, find};
-use crate::numbers::no_number;
 
 /// The outcome for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,9 +184,8 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
     if saved.key_count == 0 {
         return Ok(0);
     }
-    if cluster.decided_numbering().await?.number(Keyspace::Bundle(db)).is_none() {
-        return Err(Error::refusal(no_number(&cluster.client)));
-    }
+    cluster.require_bundles().await.map_err(Error::of_registers)?;
+    cluster.check_open(Keyspace::Bundle(db)).map_err(Error::refusal)?;
     let mut found = OutgoingBundle::open(cluster, db).await?;
     let mut added = 0;
     let mut has_others = false;
@@ -203,7 +202,7 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
         return Err(Error::refusal(format!(
             "it has other keys or values, and a bundle is written only as a whole. To replace them, use 'restore \
              --db {}', or run FLUSHDB first",
-            number_of(db)
+            numbering::number_of_stored(db)
         )));
     }
     if added > 0 {

@@ -7,6 +7,7 @@ use std::io;
 use std::time::Instant;
 
 use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering;
 use serde::Serialize;
 
 use self::add::{AddJob, Added, add_bundle};
@@ -14,11 +15,9 @@ use crate::Report;
 use crate::bundle::{BundleLines, IncomingBundle};
 use crate::cluster::{Cluster, Pipeline, names_in_words};
 use crate::error::{Error, InputError, REFUSED_SHOWN, is_refusal};
-use crate::format::{
-    Block, Header, Holds, Input, Joiner, Line, check_names, number_of, read_blocks, trimmed,
-};
+use crate::format::{Block, Header, Holds, Input, Joiner, Line, check_names, read_blocks, trimmed};
 use crate::large::Keep;
-use crate::numbers::note_number;
+use crate::terminal::note;
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, one_line};
 
 #[derive(Default, Serialize)]
@@ -43,9 +42,9 @@ struct Imported {
     deleted: u64,
     refused: u64,
     seconds: f64,
-    /// The number that the file gives each of its keyspaces.
+    /// Where Redis clients find each keyspace of the file, if it has another number now.
     #[serde(skip)]
-    numbers: BTreeMap<Keyspace, u8>,
+    moves: BTreeMap<Keyspace, Option<String>>,
 }
 
 pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Serialize>, Error> {
@@ -53,9 +52,7 @@ pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Seria
         imported = import_lines(cluster, input) => imported?,
         () = ctrl_c() => return Err(Error::Interrupted { can_resume: true }),
     };
-    for (&keyspace, &in_file) in &imported.numbers {
-        note_number(keyspace, in_file, cluster.client.numbering());
-    }
+    imported.moves.values().flatten().for_each(|text| note(text));
     Ok(Report { words: imported.in_words(), refused: imported.refused, json: imported })
 }
 
@@ -75,7 +72,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     let mut ends = 0_u64;
     let mut last_number = 0;
     let mut joiner = Joiner::new(Keep::Elements);
-    let mut numbers = BTreeMap::new();
+    let mut moves = BTreeMap::new();
     let mut bundles = BundleLines::new(Keep::Elements, cluster.now());
     let bad_line = 'file: loop {
         let has_capacity = pipeline.has_capacity();
@@ -100,7 +97,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             last_number = number;
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
-                line => match read_line(&mut joiner, &mut bundles, &mut numbers, line, values.take()).await {
+                line => match read_line(&mut joiner, &mut bundles, &mut moves, line, values.take()).await {
                     Ok(Some(Line::Start(header))) => {
                         if let Some(reason) = revives_clients(cluster, &header).await? {
                             break 'file Some((number, reason));
@@ -165,7 +162,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
              failed. Nothing was imported"
         )));
     }
-    Ok(Imported { ok: imported.refused == 0, seconds: begun.elapsed().as_secs_f64(), numbers, ..imported })
+    Ok(Imported { ok: imported.refused == 0, seconds: begun.elapsed().as_secs_f64(), moves, ..imported })
 }
 
 /// Why the file's keys would become readable for revoked clients, if they would. An import asks no question, so it
@@ -181,12 +178,12 @@ async fn revives_clients(cluster: &Cluster, header: &Header) -> Result<Option<St
     }))
 }
 
-/// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle. Adds the line's
-/// keyspace to `numbers`.
+/// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle. Notes in `moves`
+/// whether the line's keyspace has another number now.
 async fn read_line(
     joiner: &mut Joiner,
     bundles: &mut BundleLines,
-    numbers: &mut BTreeMap<Keyspace, u8>,
+    moves: &mut BTreeMap<Keyspace, Option<String>>,
     line: &[u8],
     values: Option<dkvs::Bytes>,
 ) -> Result<Option<Line>, InputError> {
@@ -194,7 +191,7 @@ async fn read_line(
     if let Some(Line::Key { key, holds }) = &line {
         check_names(key, holds).await?;
         if let Some(keyspace) = holds.section(key).keyspace() {
-            numbers.entry(keyspace).or_insert_with(|| joiner.header.number(keyspace));
+            moves.entry(keyspace).or_insert_with(|| joiner.header.move_in_words(keyspace));
         }
     }
     match line {
@@ -278,7 +275,10 @@ impl Imported {
             }
             Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += bundle.key_count;
-                progress.note(&format!("database {} was not imported: {error}", number_of(bundle.db)));
+                progress.note(&format!(
+                    "database {} was not imported: {error}",
+                    numbering::number_of_stored(bundle.db)
+                ));
             }
             Err(error) => return Err(error.after(self.keys - self.refused)),
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use dkvs::Bytes;
+use dkvs_core::numbering;
 use dkvs_core::numbering::REDIS_DATABASES;
 use futures::future::join_all;
 use serde::Serialize;
@@ -195,7 +196,7 @@ async fn all_routes(cluster: &Cluster) -> Result<Vec<Route>, Error> {
         return Err(Error::NotChanged("the databases 0 to 31 have no keys: name another with --db".into()));
     }
     for db in cluster.databases_in_use().await.map_err(Error::of_registers)? {
-        let number = cluster.client.numbering().number_of_stored(db);
+        let number = numbering::number_of_stored(db);
         if !REDIS_DATABASES.contains(&number) {
             note(&format!("database {number} has keys too, which only an export with --db {number} copies"));
         }

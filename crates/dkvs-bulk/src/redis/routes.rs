@@ -1,6 +1,7 @@
 //! Which database of Redis corresponds to which of the cluster.
 
-use dkvs_core::numbering::{LOW_NUMBERS, NoDatabase, is_database};
+use dkvs_core::numbering::{NoDatabase, is_database};
+use tokio::time::Instant;
 
 use super::limits::Keyspace;
 use super::url::RedisUrl;
@@ -35,13 +36,8 @@ impl Route {
             Error::Usage(format!("DKVS has no database {number}, so name another with --db: {NoDatabase}"))
         };
         let number = u8::try_from(number).ok().filter(|number| is_database(*number)).ok_or_else(unknown)?;
-        // The other numbers have their meaning even before the servers have met.
-        let numbering = if LOW_NUMBERS.contains(&number) {
-            cluster.decided_numbering().await?
-        } else {
-            cluster.client.numbering()
-        };
-        let section = numbering.keyspace(number).map(Section::of).ok_or_else(unknown)?;
+        let deadline = Instant::now() + cluster.client.timeout();
+        let section = Section::of(cluster.client.driver().keyspace(number, deadline).await?);
         if section.is_bundle() {
             cluster.require_bundles().await.map_err(Error::of_registers)?;
         }
@@ -50,13 +46,11 @@ impl Route {
 
     /// The routes of those among the first `count` numbers whose databases have keys in the cluster.
     pub(super) async fn in_use(cluster: &Cluster, count: i64) -> Result<Vec<Self>, Error> {
-        let mut routes = Vec::<Self>::new();
-        for number in 0..count {
+        let served = cluster.decided_numbering().await?.databases().map(|(number, _)| i64::from(number));
+        let mut routes = Vec::new();
+        for number in served.take_while(|number| *number < count) {
             let route = Self::new(cluster, number, number).await?;
-            // In the old numbering, 0 and 16 may be the same bundle.
-            if routes.iter().all(|other| other.section != route.section)
-                && cluster.is_in_use(route.section).await?
-            {
+            if cluster.is_in_use(route.section).await? {
                 routes.push(route);
             }
         }

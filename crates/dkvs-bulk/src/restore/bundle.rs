@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dkvs::Bytes;
+use dkvs_core::numbering;
 
 use super::Restore;
 use super::compare::Effect;
@@ -13,7 +14,7 @@ use crate::bundle::{
     self, BundleCollector, BundleLines, Difference, IncomingBundle, OutgoingBundle, Patcher,
 };
 use crate::error::{Error, is_refusal};
-use crate::format::{Holds, Name, Section, number_of};
+use crate::format::{Holds, Name, Section};
 use crate::terminal::{Progress, grouped, note};
 
 impl Restore {
@@ -76,7 +77,7 @@ impl Restore {
                 Err(Error::Cluster(error)) if is_refusal(&error) => {
                     return Err(Error::NotChanged(format!(
                         "database {} was not restored: {error}",
-                        number_of(saved.db)
+                        numbering::number_of_stored(saved.db)
                     )));
                 }
                 Err(error) => return Err(error.of_registers()),

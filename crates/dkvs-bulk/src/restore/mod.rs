@@ -25,7 +25,6 @@ mod tally;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dkvs::Numbering;
 use dkvs::register::DATABASES;
 use dkvs_core::item::ItemName;
 use dkvs_core::numbering::NoDatabase;
@@ -35,7 +34,7 @@ use self::archive::Archive;
 pub use self::key::Pass;
 use self::key::RestoreJob;
 use self::merge::{Merge, Pair};
-use self::numbering::change_in_words;
+use self::numbering::CLOSING;
 pub use self::selection::Selection;
 use self::tally::Tally;
 use crate::cluster::{Cluster, Pipeline};
@@ -49,7 +48,7 @@ pub struct Restore {
     selection: Selection,
     /// The only section to restore, if the user has named a database.
     only: Option<Section>,
-    new_numbering: Option<Numbering>,
+    closes_low_numbers: bool,
     /// The revoked names of the file that the cluster still accepts.
     new_revoked: BTreeSet<String>,
     archive: Archive,
@@ -76,7 +75,7 @@ impl Restore {
         let mut restore = Self {
             selection,
             only,
-            new_numbering: None,
+            closes_low_numbers: false,
             new_revoked: BTreeSet::new(),
             archive,
             summary,
@@ -87,8 +86,7 @@ impl Restore {
         restore.check_registers().await?;
         restore.check_items().await?;
         restore.check_bundles().await?;
-        restore.new_numbering = restore.choose_numbering().await?;
-        restore.check_numbers().await?;
+        restore.closes_low_numbers = restore.check_numbers().await?;
         restore.new_revoked = restore.choose_revoked().await?;
         restore.remark();
         Ok(restore)
@@ -118,10 +116,9 @@ impl Restore {
 
     pub fn in_words(&self, plan: &Tally) -> String {
         let title = self.summary.title(self.cluster.timestamp());
-        let mut text =
-            format!("{} is {title}. Restoring it will\n{}", self.archive.name, plan.table(self.numbering()));
-        if let Some(numbering) = self.new_numbering {
-            text += &format!("\n{}", change_in_words(numbering));
+        let mut text = format!("{} is {title}. Restoring it will\n{}", self.archive.name, plan.table());
+        if self.closes_low_numbers {
+            text += &format!("\n{CLOSING}");
         }
         if let Some(names) = self.new_revoked() {
             text += &format!("\nIt will first revoke {names} for good, which needs the role admin.");
@@ -130,24 +127,21 @@ impl Restore {
     }
 
     pub fn json(&self, tally: &Tally, is_dry_run: bool, time: Duration) -> serde_json::Value {
-        let mut json = tally.json(self.numbering(), is_dry_run, time);
-        json["new_redis_db0"] = self.new_numbering.map(Numbering::name).into();
+        let mut json = tally.json(is_dry_run, time);
+        json["new_redis_db0"] = self.closes_low_numbers.then_some(dkvs::Numbering::Closed.name()).into();
         json["new_revoked"] = self.new_revoked.iter().cloned().collect();
         json
     }
 
-    /// Makes the changes in the order that shows no key to a revoked client, and leaves none without a number.
+    /// Makes the changes in the order that shows no key to a revoked client.
     async fn change(&self, pass: Pass, done: &mut Tally) -> Result<(), Error> {
         if !self.new_revoked.is_empty() {
             self.cluster.revoke(&self.new_revoked).await?;
         }
-        if self.new_numbering == Some(Numbering::Bundles) {
-            self.renumber(Numbering::Bundles).await?;
+        if self.closes_low_numbers {
+            self.close_low_numbers().await?;
         }
         self.walk(pass, done).await?;
-        if let Some(old @ Numbering::Old(_)) = self.new_numbering {
-            self.renumber(old).await?;
-        }
         done.check_none_refused()
     }
 
@@ -231,13 +225,12 @@ impl Restore {
         let mut progress = Progress::new(Some(self.archive.len));
         let mut pipeline = Pipeline::new(&self.cluster);
         let mut is_merged = false;
-        let numbering = self.numbering();
         let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
         loop {
             let has_capacity = pipeline.has_capacity();
             tokio::select! {
                 biased;
-                Some((name, outcome)) = pipeline.next() => tally.add(name, outcome, numbering, &progress)?,
+                Some((name, outcome)) = pipeline.next() => tally.add(name, outcome, &progress)?,
                 pair = merge.next(), if !is_merged && has_capacity => match pair? {
                     Some(pair) if self.covers(&pair) => {
                         tally.matches.add(&self.selection, selected_by(&pair.name));
@@ -264,5 +257,10 @@ fn selected_by(name: &Name) -> &[u8] {
 
 /// The section that `--db` selects.
 fn section_of(number: u8, summary: &Summary) -> Result<Section, Error> {
-    summary.header.keyspace(number).map(Section::of).ok_or_else(|| Error::Usage(NoDatabase.to_string()))
+    summary
+        .header
+        .cluster_numbers()
+        .keyspace(number)
+        .map(Section::of)
+        .ok_or_else(|| Error::Usage(NoDatabase.to_string()))
 }

@@ -13,6 +13,8 @@ pub struct Selection {
     pub names: BTreeSet<Bytes>,
     /// The number that a database had in the file's cluster.
     pub number: Option<u8>,
+    /// Whether all programs know the new numbers of the keys of a file with old ones.
+    pub has_new_numbers: bool,
 }
 
 /// The parts of a [`Selection`] for which the file or the cluster has a key.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dkvs::Numbering;
 use dkvs_core::item::ItemName;
+use dkvs_core::numbering;
 use serde_json::json;
 
 use super::compare::Effect;
@@ -50,7 +50,6 @@ impl Tally {
         &mut self,
         name: Name,
         outcome: Result<Effect, Error>,
-        numbering: Numbering,
         progress: &Progress,
     ) -> Result<(), Error> {
         match outcome {
@@ -58,7 +57,7 @@ impl Tally {
             Err(Error::Cluster(error)) if is_refusal(&error) => {
                 self.refused += 1;
                 if self.refused <= REFUSED_SHOWN {
-                    progress.note(&format!("{}: {error}", shown(&name, numbering)));
+                    progress.note(&format!("{}: {error}", shown(&name)));
                 }
             }
             Err(error) => return Err(error.at_key(name.db(), &name.key)),
@@ -97,7 +96,7 @@ impl Tally {
     }
 
     /// The plan, with a line for each kind of change.
-    pub(super) fn table(&self, numbering: Numbering) -> String {
+    pub(super) fn table(&self) -> String {
         let counts = [self.added.keys, self.replaced.keys, self.deleted.keys, self.same, self.gone];
         let digits = grouped(counts.into_iter().fold(0, u64::max)).len();
         let row = |verb: &str, keys: u64, remark: String| {
@@ -105,9 +104,9 @@ impl Tally {
             vec![format!("  {verb:7}  {:>digits$}  {unit}", grouped(keys)), remark]
         };
         let mut rows = vec![
-            row("add", self.added.keys, self.added.examples(numbering)),
-            row("replace", self.replaced.keys, self.replaced.examples(numbering)),
-            row("delete", self.deleted.keys, self.deleted.examples(numbering)),
+            row("add", self.added.keys, self.added.examples()),
+            row("replace", self.replaced.keys, self.replaced.examples()),
+            row("delete", self.deleted.keys, self.deleted.examples()),
             row("keep", self.same, "as in the backup".into()),
         ];
         if self.gone > 0 {
@@ -136,13 +135,13 @@ impl Tally {
         parts.map(|(count, what)| format!("{} {what}", grouped(count))).collect::<Vec<_>>().join(", ")
     }
 
-    pub(super) fn json(&self, numbering: Numbering, is_dry_run: bool, time: Duration) -> serde_json::Value {
+    pub(super) fn json(&self, is_dry_run: bool, time: Duration) -> serde_json::Value {
         json!({
             "ok": true,
             "dry_run": is_dry_run,
-            "added": self.added.json(numbering),
-            "replaced": self.replaced.json(numbering),
-            "deleted": self.deleted.json(numbering),
+            "added": self.added.json(),
+            "replaced": self.replaced.json(),
+            "deleted": self.deleted.json(),
             "unchanged": self.same,
             "expired": self.gone,
             "kept": self.kept,
@@ -162,8 +161,8 @@ impl Group {
         self.names.truncate(NAMES_MAX);
     }
 
-    fn examples(&self, numbering: Numbering) -> String {
-        let mut text = self.names.iter().map(|name| shown(name, numbering)).collect::<Vec<_>>().join(", ");
+    fn examples(&self) -> String {
+        let mut text = self.names.iter().map(|name| shown(name)).collect::<Vec<_>>().join(", ");
         if self.keys > self.names.len() as u64 {
             text.push_str(", ...");
             let registers = self.registers - self.bundled;
@@ -174,11 +173,11 @@ impl Group {
         text
     }
 
-    fn json(&self, numbering: Numbering) -> serde_json::Value {
+    fn json(&self) -> serde_json::Value {
         let example = |name: &Name| {
             let mut example = json!(name_json(&name.key));
             if let Some(db) = name.db() {
-                example["db"] = numbering.number_of_stored(db).into();
+                example["db"] = numbering::number_of_stored(db).into();
             }
             example
         };
@@ -188,9 +187,9 @@ impl Group {
 }
 
 /// A name on one short line.
-fn shown(name: &Name, numbering: Numbering) -> String {
+fn shown(name: &Name) -> String {
     match (name.db(), ItemName::of(&name.key)) {
-        (Some(db), _) => format!("{} in database {}", quoted(&name.key), numbering.number_of_stored(db)),
+        (Some(db), _) => format!("{} in database {}", quoted(&name.key), numbering::number_of_stored(db)),
         (None, Some(item)) => format!("{} / {}", quoted(item.partition_key), quoted(item.sort_key)),
         (None, None) => quoted(&name.key),
     }

@@ -44,10 +44,8 @@ undoes a write that comes before it reaches the key, and keeps a later one. A
 bundle, which is a database from 0 to 31, is replaced in one step. With --key
 or --prefix, all other keys stay as they are, and their programs may go on.
 
-A restore of everything gives the Redis databases the numbers that they had in
-the backup. If that changes the cluster's numbering, the restore says so, and
-needs the role admin. So does a restore that finds revoked names in the backup
-which the cluster still accepts: it revokes them before it writes a key.
+If the backup has revoked names which the cluster still accepts, the restore
+revokes them before it writes a key. That needs the role admin.
 
 Examples:
   dkvs-client restore monday.gz --dry-run
@@ -71,6 +69,9 @@ pub(crate) struct RestoreOp {
     /// Restore only the database that had this number in the backup
     #[arg(long, value_name = "DB", value_parser = numbering::parse, allow_negative_numbers = true)]
     pub(crate) db: Vec<u8>,
+    /// For a backup with the database numbers of 0.5.0: all programs use the new ones, so leave 0 to 15 open
+    #[arg(long)]
+    pub(crate) new_numbers: bool,
     /// Only say what would be added, replaced and deleted
     #[arg(long)]
     pub(crate) dry_run: bool,

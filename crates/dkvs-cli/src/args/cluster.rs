@@ -218,7 +218,7 @@ For a new disk in the same server, name it twice:
         #[arg(long)]
         yes: bool,
     },
-    /// Make the Redis databases 0 to 15 of an upgraded cluster bundles, as in a new one; their keys go to 100 and above
+    /// Open the Redis databases 0 to 15, as empty bundles, in a cluster from before 0.6.0
     Renumber {
         /// Do not ask
         #[arg(long)]

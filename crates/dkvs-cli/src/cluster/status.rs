@@ -66,12 +66,10 @@ pub(super) fn show(
             let table = table(status);
             out.table(&table, &[1, table[0].len() - 1])?;
             let protocol = view.features().protocol();
-            let db0 = match view.features().numbering() {
-                Numbering::Old(db0) => format!("; Redis database 0: {}", db0.name()),
-                Numbering::Undecided | Numbering::Bundles => String::new(),
-            };
+            let is_closed = view.features().numbering() == Numbering::Closed;
+            let closed = if is_closed { "; the Redis databases 0 to 15 are closed" } else { "" };
             let lacks = if client.has_registers() { "" } else { ", without registers" };
-            out.text(format_args!("protocol {protocol}{lacks}{db0}\n"))?;
+            out.text(format_args!("protocol {protocol}{lacks}{closed}\n"))?;
             if let Some(line) = datacenters::registers_in_words(&view.goal().datacenters()) {
                 out.text(format_args!("{line}\n"))?;
             }
@@ -432,8 +430,7 @@ mod tests {
         ] {
             let lines: Vec<_> = letters.chars().map(|letter| format!("{letter} 1 8\n")).collect();
             let layout = Layout::new(parse(&lines.concat(), "test").unwrap());
-            let wish =
-                dkvs_core::membership::view::Wish { protocol: 1, numbering: dkvs::Numbering::Undecided };
+            let wish = dkvs_core::membership::view::Wish { protocol: 1, is_new: false };
             let view = View::first(layout.clone()).granted(wish).unwrap();
             let view =
                 view.changed(layout, &lost.chars().map(name).collect(), view.disks.clone()).unwrap_or(view);

@@ -78,7 +78,7 @@ pub(crate) async fn run(
     }
     match op {
         InspectOp::DumpRing => {
-            require_space(common, &cluster.client, Space::Keys).await?;
+            require_space(common, Space::Keys)?;
             dump::run(&cluster.client, out).await
         }
         InspectOp::Ring { key: None } => ring::nodes(&cluster.client.ring(), out),

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use dkvs::register::{Db0, RefusalReason, RegisterStatus, Voting};
+use dkvs::register::{RefusalReason, RegisterStatus, Voting};
 use dkvs::{Client, HealthState, Numbering, Ring, ServerHealth};
 use dkvs_bulk::terminal::{grouped, one_line};
-use dkvs_core::membership::features::NUMBERING_PROTOCOL;
 use futures::future::join_all;
 
 use super::AT_A_GLANCE;
@@ -39,17 +38,14 @@ fn is_in_use(status: &RegisterStatus) -> bool {
     status.registers + status.tombstones + commands(status) > 0
 }
 
-/// Writes a row for each server, and what database 0 holds in the old numbering. In a large cluster, all that vote
-/// share a row.
+/// Writes a row for each server. In a large cluster, all that vote share a row.
 pub(super) fn write_table(
     ring: &Ring,
     statuses: &[Option<RegisterStatus>],
     bundled: &[BundleKeys],
-    numbering: Numbering,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    let has_registers_in_db0 = matches!(numbering, Numbering::Old(Db0::Atomic | Db0::Bundle));
-    if !has_registers_in_db0 && !statuses.iter().flatten().any(is_in_use) {
+    if !statuses.iter().flatten().any(is_in_use) {
         return Ok(());
     }
     let mut table = vec![HEADING.map(str::to_owned).to_vec()];
@@ -78,18 +74,14 @@ pub(super) fn write_table(
         table.push(start.into_iter().chain(sums.map(grouped)).collect());
     }
     out.bytes(b"\n")?;
-    out.table(&table, &Vec::from_iter(2..HEADING.len()))?;
-    let Numbering::Old(db0) = numbering else { return Ok(()) };
-    out.text(format_args!("Redis database 0: {}\n", db0.name()))
+    out.table(&table, &Vec::from_iter(2..HEADING.len()))
 }
 
-/// Says what an upgraded cluster gains by ending its old numbering, once it can.
-pub(super) fn gain_of_renumbering(ring: &Ring) -> Option<String> {
-    let features = ring.features();
-    (features.numbering().is_old() && features.speaks(NUMBERING_PROTOCOL)).then(|| {
-        "the Redis databases 0 to 15 have their old numbering. After 'dkvs-client cluster renumber' each is a bundle \
-         of its own, so that scripts and transactions on several keys work with any Redis URL. --dry-run shows \
-         the new numbers of their keys"
+/// Says that the Redis databases 0 to 15 are closed, if they are.
+pub(super) fn closed_numbers(ring: &Ring) -> Option<String> {
+    (ring.features().numbering() == Numbering::Closed).then(|| {
+        "the Redis databases 0 to 15 are closed, because this cluster's data is from before 0.6.0. Their keys are in \
+         100 to 116. 'dkvs-client cluster renumber' opens them as new, empty databases"
             .into()
     })
 }

@@ -121,7 +121,7 @@ pub(super) async fn run(
         Format::Text | Format::Raw => {
             write_servers(&ring, &rows, &registers, &bundled, out)?;
             datacenters::write_table(&ring, &datacenters, out)?;
-            registers::write_table(&ring, &registers, &bundled, numbering, out)?;
+            registers::write_table(&ring, &registers, &bundled, out)?;
             bundles::write_table(&bundles, out)?;
             if let Some(names) = revoked.filter(|names| !names.is_empty()) {
                 out.text(format_args!("\nrevoked: {}\n", one_line(&Vec::from_iter(names).join(", "))))?;
@@ -136,7 +136,7 @@ pub(super) async fn run(
             warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
             let remarks = registers::unconfirmed(&ring, &registers).into_iter();
             for remark in
-                remarks.chain(registers::refusals(&registers)).chain(registers::gain_of_renumbering(&ring))
+                remarks.chain(registers::refusals(&registers)).chain(registers::closed_numbers(&ring))
             {
                 note(&remark);
             }

@@ -132,19 +132,15 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
         // These requests must not wait for a view to be stored, so that they are answered even while the disk hangs.
         Request::Replica(request) if request.ask.is_for_any_ring() => return None,
         Request::Replica(request) => request.ring,
-        Request::Client(ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _)) => put.ring,
-        Request::Client(ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _)) => get.ring,
+        Request::Client(ClientRequest::Put(put, _)) => put.ring,
+        Request::Client(ClientRequest::Get(get, _)) => get.ring,
         Request::Client(ClientRequest::Edit(edit)) => edit.ring,
         Request::Client(ClientRequest::Read(read)) => read.ring,
         Request::Client(ClientRequest::ReadMany(read)) => read.ring,
         Request::Client(ClientRequest::ReadRegisters(read)) => read.ring,
         Request::Client(ClientRequest::Barrier(barrier)) => barrier.ring,
         Request::Client(ClientRequest::Propose(propose)) => propose.ring,
-        Request::Client(
-            ClientRequest::List(list)
-            | ClientRequest::ListItems(list)
-            | ClientRequest::ListRegisters { list, .. },
-        ) => list.ring,
+        Request::Client(ClientRequest::List(list, _)) => list.ring,
         Request::Client(ClientRequest::ReadRun(read)) => read.list.ring,
         Request::Client(ClientRequest::WriteRun(run)) => run.ring,
         Request::Client(ClientRequest::ReadRange(range)) => range.ring,
@@ -153,8 +149,7 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
             ClientRequest::FrontEnd(_)
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
-            | ClientRequest::WritePages(_)
-            | ClientRequest::WritePagesFor(..)
+            | ClientRequest::WritePages(..)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections,
         )

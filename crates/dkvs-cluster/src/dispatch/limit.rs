@@ -6,53 +6,45 @@
 use dkvs_auth::DatabaseLimit;
 use dkvs_commands::Command;
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::Numbering;
-use dkvs_proto::message::admin::{AboutView, AdminRequest};
-use dkvs_proto::message::client::{ClientRequest, List, Listed, NAMESPACE_0, Token};
+use dkvs_proto::message::admin::AdminRequest;
+use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::register::Action;
-use dkvs_proto::message::run::RunNames;
+use dkvs_proto::message::run::{ReadRun, RunNames};
 use dkvs_proto::message::watch::Interest;
 use dkvs_proto::message::{Refusal, Request};
 
 /// Checks that a request touches only keys within the limit. A batch is refused as a whole.
-pub(super) fn confine(limit: DatabaseLimit, numbering: Numbering, request: &Request) -> Result<(), Refusal> {
+pub(super) fn confine(limit: DatabaseLimit, request: &Request) -> Result<(), Refusal> {
     let keys = |keyspace| {
-        let is_allowed = limit.allows(keyspace, numbering);
-        if is_allowed { Ok(()) } else { Err(Refusal::Invalid(limit.refusal_of(keyspace, numbering))) }
+        if limit.allows(keyspace) { Ok(()) } else { Err(Refusal::Invalid(limit.refusal_of(keyspace))) }
     };
     let beyond = || Err(Refusal::Invalid(limit.refusal("requests about all databases")));
     let no_pages = || Err(Refusal::Invalid(limit.refusal("uploads, as of a collection above 1 MiB")));
     let register = |name: &[u8]| name.first().map_or_else(beyond, |db| keys(Keyspace::stored(*db)));
     let request = match request {
         Request::Client(request) => request,
-        Request::Admin(AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring)) => return Ok(()),
+        Request::Admin(AdminRequest::Ring) => return Ok(()),
         Request::Admin(AdminRequest::Scan { .. }) => return keys(Keyspace::Quorum),
         Request::Admin(_) | Request::Replica(_) => return beyond(),
     };
     match request {
-        ClientRequest::Put(_)
-        | ClientRequest::ScopedPut(..)
-        | ClientRequest::Get(_)
-        | ClientRequest::ScopedGet(..)
+        ClientRequest::Put(..)
+        | ClientRequest::Get(..)
         | ClientRequest::Edit(_)
         | ClientRequest::Read(_)
         | ClientRequest::ReadMany(_)
         | ClientRequest::ReadRange(_)
-        | ClientRequest::List(_)
-        | ClientRequest::ListItems(_)
         | ClientRequest::CheckContext { .. } => keys(Keyspace::Quorum),
 
-        ClientRequest::ListRegisters { db: NAMESPACE_0, .. } => keys(Keyspace::Registers(0)),
-        ClientRequest::ListRegisters { db, .. } => keys(Keyspace::stored(*db)),
         ClientRequest::ReadRegisters(read) => read.names.iter().try_for_each(|name| register(name)),
         ClientRequest::Propose(propose) if propose.orders.iter().any(|order| has_pages(&order.action)) => {
             no_pages()
         }
         ClientRequest::Propose(propose) => propose.orders.iter().try_for_each(|order| register(&order.name)),
         ClientRequest::ReadPages(read) => register(&read.name),
-        ClientRequest::WritePages(_) | ClientRequest::WritePagesFor(..) => no_pages(),
+        ClientRequest::WritePages(..) => no_pages(),
 
-        ClientRequest::ReadRun(read) => match read.names {
+        ClientRequest::List(_, names) | ClientRequest::ReadRun(ReadRun { names, .. }) => match *names {
             RunNames::Keys | RunNames::Items => keys(Keyspace::Quorum),
             RunNames::Registers(db) => keys(Keyspace::stored(db)),
         },
@@ -78,36 +70,13 @@ fn has_pages(action: &Action) -> bool {
     match action {
         Action::Change { command, .. }
         | Action::ChangeAbove { command, .. }
-        | Action::Commit { command, .. }
-        | Action::CommitFor { command, .. } => {
+        | Action::Commit { command, .. } => {
             matches!(Command::decode(command), Some(Command::Graft(_)))
         }
         Action::Read(_)
-        | Action::Reserve { .. }
         | Action::ReserveStored { .. }
         | Action::ReserveLong { .. }
         | Action::Release(_)
         | Action::Settle => false,
-    }
-}
-
-/// Reads a page of the registers of `db` whose cursor names no other database's key. A listing passes such keys on its
-/// way, and may end at one. `listed` finds the list in a page.
-pub(super) async fn page_within<Page, Error>(
-    db: u8,
-    mut list: List,
-    listed: fn(&mut Page) -> &mut Listed,
-    read: impl AsyncFn(List) -> Result<Page, Error>,
-) -> Result<Page, Error> {
-    loop {
-        let mut page = read(list.clone()).await?;
-        let Listed { keys, reached } = listed(&mut page);
-        let is_foreign = |Token(name): &mut Token| name.first().is_some_and(|first| *first != db);
-        let Some(Token(foreign)) = reached.take_if(is_foreign) else { return Ok(page) };
-        if let Some(last) = keys.last() {
-            *reached = Some(Token(last.key.clone()));
-            return Ok(page);
-        }
-        list.after = foreign;
     }
 }

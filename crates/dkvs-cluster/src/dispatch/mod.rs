@@ -36,21 +36,20 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Responder};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::barrier::Barrier;
-use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Get, List, Listed, Put, Read, ReadMany};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Get, List, Put, Read, ReadMany};
 use dkvs_proto::message::range::ReadRange;
-use dkvs_proto::message::register::{Effect, Propose, ReadRegisters};
+use dkvs_proto::message::register::{Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::run::{ReadRun, WriteRun};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::anti_entropy::AntiEntropy;
-use dkvs_replica::{Pacing, PerKind, RecordKind, Replica, ReplicaError, WriteOptions};
+use dkvs_replica::{Pacing, PerKind, RecordKind, WriteOptions};
 use futures::FutureExt;
 
 use self::limit::confine;
@@ -64,7 +63,7 @@ use crate::requests::key::{check_item, check_key, check_range};
 use crate::requests::register::Registers;
 use crate::requests::watch::Watches;
 use crate::shared::millis::ms_u32;
-use crate::shared::owners::{Owners, without_digests};
+use crate::shared::owners::Owners;
 use crate::shared::peers::far::fetches_records;
 
 pub(crate) struct Dispatcher {
@@ -86,7 +85,7 @@ impl Dispatcher {
             return self.refuse(&request, refusal, reply);
         }
         if let Some(limit) = limit
-            && let Err(refusal) = confine(limit, self.owners.peers.ring.features().numbering(), &request)
+            && let Err(refusal) = confine(limit, &request)
         {
             tracing::debug!(%from, %limit, "a caller exceeds its databases");
             return self.refuse(&request, refusal, reply);
@@ -141,12 +140,11 @@ impl Dispatcher {
     fn client(self: &Rc<Self>, mut request: ClientRequest, is_limited: bool, lease: Lease, reply: Responder) {
         // A client that knows only `servers.txt` sends the ring id of epoch 0, the view before any was decided. Accept
         // that id for requests that this server coordinates, which is safe because the whole quorum is then counted on
-        // the current ring.
-        if let ClientRequest::Put(Put { ring, forwarded: false, .. })
-        | ClientRequest::Get(Get { ring, .. })
-        | ClientRequest::ScopedPut(Put { ring, forwarded: false, .. }, _)
-        | ClientRequest::ScopedGet(Get { ring, .. }, _) = &mut request
+        // the current ring. With datacenters the client must fetch the ring first, which tells it the scopes.
+        if let ClientRequest::Put(Put { ring, forwarded: false, .. }, _)
+        | ClientRequest::Get(Get { ring, .. }, _) = &mut request
             && Some(*ring) == self.owners.peers.first_id
+            && !self.owners.peers.ring.has_datacenters()
         {
             *ring = self.owners.peers.ring.id();
         }
@@ -155,20 +153,18 @@ impl Dispatcher {
             self.owners.replica.pieces.client_asked();
         }
         let reply = ClientReply::new(reply, &request, &self.metrics.requests, &self.owners.replica);
-        if let Err(refusal) = self.refuse_old_client(&request, self.check_client(&request)) {
+        if let Err(refusal) = self.check_client(&request) {
             return reply.refuse(refusal);
         }
         self.status.activity.count(&request);
         match request {
             // These requests name the owner that they are meant for, whose address this server may have taken over.
             ClientRequest::Read(Read { owner, .. })
-            | ClientRequest::List(List { owner, .. })
-            | ClientRequest::ListItems(List { owner, .. })
+            | ClientRequest::List(List { owner, .. }, _)
             | ClientRequest::ReadRun(ReadRun { list: List { owner, .. }, .. })
             | ClientRequest::WriteRun(WriteRun { owner, .. })
             | ClientRequest::ReadRange(ReadRange { owner, .. })
             | ClientRequest::ReadMany(ReadMany { owner, .. })
-            | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
             | ClientRequest::ReadRegisters(ReadRegisters { owner, .. })
             | ClientRequest::Barrier(Barrier { owner, .. })
             | ClientRequest::Watch(Watch { owner, .. })
@@ -179,35 +175,26 @@ impl Dispatcher {
             }
 
             // Quorum keys.
-            ClientRequest::Put(put) => self.coordinator.put(put, Scoped::default(), lease, reply),
-            ClientRequest::ScopedPut(put, scoped) => self.coordinator.put(put, scoped, lease, reply),
+            ClientRequest::Put(put, scoped) => self.coordinator.put(put, scoped, lease, reply),
             ClientRequest::Edit(edit) => self.coordinator.edit(edit, lease, reply),
-            ClientRequest::Get(get) => self.get(get, Scoped::default(), lease, reply),
-            ClientRequest::ScopedGet(get, scoped) => self.get(get, scoped, lease, reply),
+            ClientRequest::Get(get, scoped) => self.get(get, scoped, lease, reply),
             ClientRequest::Read(read) => self.read(read, reply),
             ClientRequest::ReadMany(read) => self.read_many(read, reply),
             ClientRequest::CheckContext { key, context } => self.check_context(&key, &context, reply),
             ClientRequest::ReadRange(range) => self.range(range, reply),
-            ClientRequest::List(list) => {
-                self.list(reply, async move |replica| replica.list(list).await);
-            }
-            ClientRequest::ListItems(list) => {
-                self.list(reply, async move |replica| replica.list_items(list).await);
-            }
 
             // Registers.
             ClientRequest::Propose(propose) => self.propose(propose, lease, reply),
             ClientRequest::OutcomesSoFar(batch) => {
                 reply.send(ClientAnswer::Proposed(self.registers.outcomes_so_far(batch)));
             }
-            ClientRequest::ListRegisters { list, db } => self.list_registers(list, db, is_limited, reply),
             ClientRequest::ReadRegisters(read) => self.read_registers(read, reply),
             ClientRequest::ReadPages(read) => self.read_pages(read, is_limited, reply),
-            ClientRequest::WritePages(write) => self.write_pages(write, Effect::Put, reply),
-            ClientRequest::WritePagesFor(write, effect) => self.write_pages(write, effect, reply),
+            ClientRequest::WritePages(write, effect) => self.write_pages(write, effect, reply),
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
-            // Sorted runs, barriers and watches apply to both kinds of keys. Front end requests apply to neither.
+            // These apply to both kinds of keys, apart from the requests for the front end.
+            ClientRequest::List(list, names) => self.list(list, names, is_limited, reply),
             ClientRequest::ReadRun(read) => self.read_run(read, is_limited, reply),
             ClientRequest::WriteRun(run) => self.write_run(run, lease, reply),
             ClientRequest::Barrier(barrier) => self.barrier(barrier, reply),
@@ -218,20 +205,18 @@ impl Dispatcher {
 
     fn check_client(&self, request: &ClientRequest) -> Result<(), Refusal> {
         match request {
-            ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
+            ClientRequest::Put(put, _) => {
                 self.check(put.ring, &put.key).and_then(|()| check_item(&put.key, &self.owners.peers.ring))
             }
-            ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _) => self.check(get.ring, &get.key),
+            ClientRequest::Get(get, _) => self.check(get.ring, &get.key),
             ClientRequest::Edit(edit) => self.check(edit.ring, &edit.key),
             ClientRequest::Read(read) => self.check_read(read.ring).and_then(|()| check_key(&read.key)),
             ClientRequest::ReadRange(range) => self.check_read(range.ring).and_then(|()| check_range(range)),
-            ClientRequest::List(List { ring, .. })
-            | ClientRequest::ListItems(List { ring, .. })
-            | ClientRequest::ReadMany(ReadMany { ring, .. })
-            | ClientRequest::Barrier(Barrier { ring, .. }) => self.check_read(*ring),
-            ClientRequest::ReadRun(read) => self.check_run(read),
-            ClientRequest::ListRegisters { list, .. } => {
-                self.check_ring(list.ring).and_then(|()| self.owners.replica.check_voting())
+            ClientRequest::ReadMany(ReadMany { ring, .. }) | ClientRequest::Barrier(Barrier { ring, .. }) => {
+                self.check_read(*ring)
+            }
+            ClientRequest::List(list, names) | ClientRequest::ReadRun(ReadRun { list, names, .. }) => {
+                self.check_listing(list.ring, *names)
             }
             ClientRequest::ReadRegisters(ReadRegisters { ring, .. })
             | ClientRequest::Watch(Watch { ring, .. })
@@ -239,42 +224,10 @@ impl Dispatcher {
             | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
             ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. } => Ok(()),
             ClientRequest::ReadPages(_)
-            | ClientRequest::WritePages(_)
-            | ClientRequest::WritePagesFor(..)
+            | ClientRequest::WritePages(..)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections => self.registers.check(),
         }
-    }
-
-    fn list(
-        &self,
-        reply: ClientReply,
-        list: impl AsyncFnOnce(Rc<Replica>) -> Result<Listed, ReplicaError> + 'static,
-    ) {
-        let replica = self.owners.replica.clone();
-        self.answer_client(reply, async move {
-            list(replica).await.map(ClientAnswer::List).map_err(ReplicaError::refusal)
-        });
-    }
-
-    /// Passes on the result `checked`, unless the cluster has datacenters and the client may predate them: it sends a
-    /// put or get without a scope, or a direct read for another ring. Such a request is refused with a message that
-    /// says why. A newer client responds by fetching the ring.
-    fn refuse_old_client(
-        &self,
-        request: &ClientRequest,
-        checked: Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        let is_plain = matches!(request, ClientRequest::Put(_) | ClientRequest::Get(_));
-        let is_read = matches!(request, ClientRequest::Read(_) | ClientRequest::ReadMany(_));
-        let may_be_old = match &checked {
-            Ok(()) => is_plain,
-            Err(refusal) => matches!(refusal, Refusal::WrongRing { .. }) && (is_plain || is_read),
-        };
-        if may_be_old && self.owners.peers.ring.has_datacenters() {
-            return Err(Refusal::Invalid(NEEDS_DATACENTERS.into()));
-        }
-        checked
     }
 
     // ---------------------------------------------------------------------------------------------- servers
@@ -302,19 +255,7 @@ impl Dispatcher {
         }
         match ask {
             // Quorum keys.
-            Ask::Merge { key, record, durability, cause } => {
-                let options = WriteOptions { durability, cause, copies: 0 };
-                self.merge_all(address, vec![Entry { key, record }.into()], options, lease, reply);
-            }
-            Ask::MergeMany { entries, durability, cause } => {
-                let options = WriteOptions { durability, cause, copies: 0 };
-                self.merge_all(address, without_digests(entries), options, lease, reply);
-            }
-            Ask::MergeExtra { entries, durability, cause, copies } => {
-                let options = WriteOptions { durability, cause, copies };
-                self.merge_all(address, without_digests(entries), options, lease, reply);
-            }
-            Ask::MergeDigested { entries, durability, cause, copies } => {
+            Ask::Merge { entries, durability, cause, copies } => {
                 self.merge_all(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
             Ask::MergeRun(entries) => {

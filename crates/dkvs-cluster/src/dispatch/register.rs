@@ -3,21 +3,19 @@
 
 use std::rc::Rc;
 
-use dkvs_core::numbering::Numbering;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Outcome as RequestOutcome;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::Operation;
-use dkvs_proto::message::client::{ClientAnswer, Failure, List, NAMESPACE_0};
+use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
 use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::{RecordKind, ReplicaError};
 
-use super::limit::page_within;
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
 
@@ -121,20 +119,6 @@ impl Dispatcher {
                 reply.send(ClientAnswer::Held(held));
             }
             Err(refusal) => reply.refuse(refusal),
-        });
-    }
-
-    pub(super) fn list_registers(&self, list: List, db: u8, is_limited: bool, reply: ClientReply) {
-        if db == 0 && self.owners.peers.ring.features().numbering() == Numbering::Bundles {
-            let reason =
-                "this client does not know the databases 0 to 15: upgrade dkvs-client, or the crate dkvs";
-            return reply.refuse(Refusal::Invalid(reason.into()));
-        }
-        let db = if db == NAMESPACE_0 { 0 } else { db };
-        let expired_before = self.registers.expired_before();
-        self.list(reply, async move |replica| {
-            let read = async |list| replica.list_registers(list, db, expired_before).await;
-            if is_limited { page_within(db, list, |listed| listed, read).await } else { read(list).await }
         });
     }
 

@@ -1,7 +1,7 @@
 //! Authorization: the minimum role that a caller's credential needs for each request.
 
 use dkvs_auth::Role;
-use dkvs_proto::message::admin::{AboutView, AdminRequest};
+use dkvs_proto::message::admin::AdminRequest;
 use dkvs_proto::message::client::ClientRequest;
 use dkvs_proto::message::front_end::FrontEndAsk;
 use dkvs_proto::message::register::{Action, Order};
@@ -10,11 +10,9 @@ use dkvs_proto::message::{Refusal, Request};
 pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
     let needed = match request {
         Request::Client(
-            ClientRequest::Get(_)
-            | ClientRequest::ScopedGet(..)
+            ClientRequest::Get(..)
             | ClientRequest::Read(_)
-            | ClientRequest::List(_)
-            | ClientRequest::ListItems(_)
+            | ClientRequest::List(..)
             | ClientRequest::ReadRun(_)
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadPages(_)
@@ -22,29 +20,23 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::ReadMany(_)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Watch(_)
-            | ClientRequest::CheckContext { .. }
-            | ClientRequest::ListRegisters { .. },
+            | ClientRequest::CheckContext { .. },
         )
-        | Request::Admin(
-            AdminRequest::Ring | AdminRequest::Aware(AboutView::Ring) | AdminRequest::Scan { .. },
-        ) => Role::Read,
+        | Request::Admin(AdminRequest::Ring | AdminRequest::Scan { .. }) => Role::Read,
         // A backup has the revoked names, and needs only the role read.
         Request::Admin(AdminRequest::Revoked) => Role::Read,
         Request::Client(
-            ClientRequest::Put(_)
-            | ClientRequest::ScopedPut(..)
+            ClientRequest::Put(..)
             | ClientRequest::Edit(_)
             | ClientRequest::WriteRun(_)
             | ClientRequest::OutcomesSoFar(_)
-            | ClientRequest::WritePages(_)
-            | ClientRequest::WritePagesFor(..),
+            | ClientRequest::WritePages(..),
         ) => Role::Write,
         Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
         Request::Client(ClientRequest::FrontEnd(
             FrontEndAsk::Activity
             | FrontEndAsk::LongSteps
             | FrontEndAsk::KillScript(_)
-            | FrontEndAsk::Abandoned(_)
             | FrontEndAsk::HeldUp(_)
             | FrontEndAsk::Forward(_)
             | FrontEndAsk::Scripts { .. },
@@ -58,8 +50,6 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
                 Action::Change { .. }
                 | Action::ChangeAbove { .. }
                 | Action::Commit { .. }
-                | Action::CommitFor { .. }
-                | Action::Reserve { .. }
                 | Action::ReserveStored { .. }
                 | Action::ReserveLong { .. }
                 | Action::Release(_) => Role::Write,
@@ -70,7 +60,6 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
         }
         Request::Admin(
             AdminRequest::Status
-            | AdminRequest::Aware(_)
             | AdminRequest::Lag
             | AdminRequest::Activity
             | AdminRequest::DiskCapacity

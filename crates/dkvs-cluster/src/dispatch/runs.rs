@@ -1,4 +1,4 @@
-//! Handles sorted runs: large batches of quorum keys or registers, which backups, imports and anti-entropy transfer in
+//! Handles listings, and sorted runs: large batches of quorum keys or registers, which backups, imports and anti-entropy transfer in
 //! storage order. The caller has checked role and ring.
 
 use std::cell::RefCell;
@@ -7,55 +7,89 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::ring::RingId;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Outcome;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::Operation;
-use dkvs_proto::message::client::ClientAnswer;
+use dkvs_proto::message::client::{ClientAnswer, List, Listed, OUTDATED_NAMESPACE, Token};
 use dkvs_proto::message::register::CopiedState;
 use dkvs_proto::message::replica::{DigestedEntry, ReplicaAnswer};
 use dkvs_proto::message::run::{OwnRun, ReadRun, RunNames, RunOutcome, RunPart, WRITES_MAX, WriteRun};
-use dkvs_replica::{Pacing, RecordKind, ReplicaError, WriteOptions};
+use dkvs_replica::{Detail, Pacing, RecordKind, ReplicaError, WriteOptions};
 
-use super::limit::page_within;
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
 use crate::requests::key::check_key;
 
 impl Dispatcher {
-    pub(super) fn check_run(&self, read: &ReadRun) -> Result<(), Refusal> {
-        self.check_ring(read.list.ring)?;
-        match read.names {
+    pub(super) fn check_listing(&self, ring: RingId, names: RunNames) -> Result<(), Refusal> {
+        self.check_ring(ring)?;
+        match names {
             RunNames::Keys | RunNames::Items => self.owners.replica.check_up_to_date(),
+            RunNames::Registers(OUTDATED_NAMESPACE) => Err(Refusal::Invalid(
+                "this client is older than 0.6.0: upgrade dkvs-client, or the crate dkvs".into(),
+            )),
             RunNames::Registers(_) => self.owners.replica.check_voting(),
         }
+    }
+
+    pub(super) fn list(self: &Rc<Self>, list: List, names: RunNames, is_limited: bool, reply: ClientReply) {
+        let dispatcher = self.clone();
+        self.answer_client(reply, async move {
+            let page = dispatcher.read_page(list, names, Detail::Digests, is_limited).await;
+            page.map(|page| ClientAnswer::List(page.listed)).map_err(ReplicaError::refusal)
+        });
     }
 
     /// Reads a run for a backup: either its values, or only a checksum of them.
     pub(super) fn read_run(self: &Rc<Self>, read: ReadRun, is_limited: bool, reply: ClientReply) {
         let dispatcher = self.clone();
         self.answer_client(reply, async move {
-            let replica = &dispatcher.owners.replica;
-            let expired_before = dispatcher.registers.expired_before();
-            let ReadRun { list, names, wanted } = read.clone();
-            let values = async |list| replica.read_run(list, names, expired_before).await;
-            let answer = match (wanted, names) {
-                (RunPart::Values, RunNames::Registers(db)) if is_limited => {
-                    page_within(db, list, |run: &mut OwnRun| &mut run.listed, values)
-                        .await
-                        .map(ClientAnswer::Run)
+            let ReadRun { list, names, wanted } = read;
+            let ring = list.ring;
+            let answer = match wanted {
+                RunPart::Values => {
+                    dispatcher.read_page(list, names, Detail::Values, is_limited).await.map(ClientAnswer::Run)
                 }
-                (RunPart::Values, _) => values(list).await.map(ClientAnswer::Run),
-                (RunPart::Sum(until), _) => {
-                    replica.sum_run(list, names, until, expired_before).await.map(ClientAnswer::RunSum)
+                RunPart::Sum(until) => {
+                    let expired_before = dispatcher.registers.expired_before();
+                    let sum = dispatcher.owners.replica.sum_run(list, names, until, expired_before).await;
+                    sum.map(ClientAnswer::RunSum)
                 }
             };
             // Check the ring again: if it changed during the read, this server may have removed its copies.
-            dispatcher.check_run(&read)?;
+            dispatcher.check_listing(ring, names)?;
             answer.map_err(ReplicaError::refusal)
         });
+    }
+
+    /// A listing of registers passes the keys of other databases, and may end at one. For a limited caller it goes on
+    /// until its cursor tells no such name.
+    async fn read_page(
+        &self,
+        mut list: List,
+        names: RunNames,
+        detail: Detail,
+        is_limited: bool,
+    ) -> Result<OwnRun, ReplicaError> {
+        let is_hidden = |Token(name): &mut Token| {
+            is_limited
+                && matches!((names, name.first()), (RunNames::Registers(db), Some(first)) if *first != db)
+        };
+        let expired_before = self.registers.expired_before();
+        loop {
+            let mut page = self.owners.replica.list(list.clone(), names, detail, expired_before).await?;
+            let Listed { keys, reached } = &mut page.listed;
+            let Some(Token(hidden)) = reached.take_if(is_hidden) else { return Ok(page) };
+            if let Some(last) = keys.last() {
+                *reached = Some(Token(last.key.clone()));
+                return Ok(page);
+            }
+            list.after = hidden;
+        }
     }
 
     pub(super) fn write_run(self: &Rc<Self>, run: WriteRun, lease: Lease, reply: ClientReply) {

@@ -65,13 +65,13 @@ impl Membership {
         self.propose(&view, next).await
     }
 
-    /// Proposes a view with another numbering of the Redis databases.
+    /// Proposes a view that opens or closes the Redis databases 0 to 15.
     pub(crate) async fn renumber(&self, epoch: u64, numbering: Numbering) -> AdminAnswer {
         let view = match self.seen(epoch) {
             Ok(view) => view,
             Err(refusal) => return AdminAnswer::Refused(refusal),
         };
-        let next = match view.renumbered(numbering) {
+        let next = match view.renumbered(numbering == Numbering::Bundles) {
             _ if view.features().numbering() == numbering => Ok(View::clone(&view)),
             Some(next) => self.with_disks(&view, next, &BTreeSet::new()).await.map(|(next, _)| next),
             None => {

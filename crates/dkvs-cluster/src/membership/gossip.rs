@@ -182,9 +182,7 @@ impl Membership {
         let bytes = all_totals(replica).bytes;
         let free = replica.usable_bytes();
         let entries = self.entries();
-        // A server of protocol 18 would grant a wish for a numbering at any time.
-        let has_met = self.views.view().features().has_met();
-        let protocol = if has_met { self.wish.protocol } else { self.wish.bits() };
+        let protocol = self.wish.bits();
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }
 

@@ -47,7 +47,7 @@ impl Membership {
 pub(super) fn check_release(name: &ServerName, standing: &Standing) -> Result<(), String> {
     let Wish { protocol, .. } = Wish::from_bits(standing.protocol);
     if protocol < OLDEST_PROTOCOL {
-        return Err(format!("{name} speaks only protocol {protocol}, so it is older than 0.5.0"));
+        return Err(format!("{name} speaks only protocol {protocol}, so it is older than 0.6.0"));
     }
     Ok(())
 }

@@ -23,7 +23,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs_auth::ClientHold;
-use dkvs_core::membership::features::REVOCATIONS_PROTOCOL;
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
@@ -200,14 +199,14 @@ impl Membership {
     }
 
     fn shares_revoked_in(&self, view: &View) -> bool {
-        self.keys.has_secrets() && view.features().speaks(REVOCATIONS_PROTOCOL)
+        self.keys.has_secrets() && view.features().has_met()
     }
 
     fn warn_unless_shared(&self) {
         let view = self.views.view();
         if !self.shares_revoked_in(&view) && !self.keys.revoked().is_empty() {
             tracing::warn!(
-                "the other servers learn the revoked names only once all have met, and run this release: until then, \
+                "the other servers learn the revoked names only once all have met: until then, \
                  set revoked on each of them"
             );
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs_core::membership::view::View;
+use dkvs_core::numbering;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::partition_of;
 use dkvs_core::ring::Ring;
@@ -77,7 +78,7 @@ fn check_space(view: &View, next: &View, standings: &Standings, bundles: &Bundle
                 format!("{name} has room for {} MiB, and {} MiB would come", free >> 20, coming >> 20);
             if let Some((bundle, len)) = gained.iter().max_by_key(|(_, len)| len) {
                 let mib = (*len * BUNDLE_DISK_FACTOR) >> 20;
-                let (db, _) = view.features().numbering().shown(bundle);
+                let (db, _) = numbering::shown(bundle);
                 reason += &format!(", of which the bundle of Redis database {db} needs {mib} MiB");
             }
             return Err(reason);

@@ -35,11 +35,11 @@ impl Activity {
 
     pub(crate) fn count(&self, request: &ClientRequest) {
         match request {
-            ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) if !put.forwarded => {
+            ClientRequest::Put(put, _) if !put.forwarded => {
                 self.count_quorum_key(&put.key, KeyUse::Write);
             }
             ClientRequest::Edit(edit) => self.count_quorum_key(&edit.key, KeyUse::Write),
-            ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _) => {
+            ClientRequest::Get(get, _) => {
                 self.count_quorum_key(&get.key, KeyUse::Read);
             }
             ClientRequest::Read(read) if read.with_values => self.count_quorum_key(&read.key, KeyUse::Read),
@@ -57,24 +57,20 @@ impl Activity {
             }
             // Another server counts these: a forwarded put where it arrived first, and a read of digests where the
             // value is read.
-            ClientRequest::Put(_)
-            | ClientRequest::ScopedPut(..)
+            ClientRequest::Put(..)
             | ClientRequest::Read(_)
             | ClientRequest::ReadMany(_)
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadRegisters(_) => {}
             // These requests concern no single key, or are only part of an operation.
-            ClientRequest::List(_)
-            | ClientRequest::ListItems(_)
+            ClientRequest::List(..)
             | ClientRequest::ReadRun(_)
             | ClientRequest::WriteRun(_)
-            | ClientRequest::ListRegisters { .. }
             | ClientRequest::FrontEnd(_)
             | ClientRequest::Watch(_)
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
-            | ClientRequest::WritePages(_)
-            | ClientRequest::WritePagesFor(..)
+            | ClientRequest::WritePages(..)
             | ClientRequest::LargestCollections
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::Barrier(_) => {}

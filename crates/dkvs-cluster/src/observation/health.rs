@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::machines::Exposure;
@@ -127,7 +127,6 @@ struct Facts<'a> {
     /// does not vote on registers without them.
     overdue_witnesses: Vec<&'a ServerName>,
     long_step: Option<LongStepReport>,
-    numbering: Numbering,
     exposure: Option<Exposure>,
 }
 
@@ -186,7 +185,6 @@ impl Monitor {
             is_unrepaired: replica.check_up_to_date().is_err(),
             overdue_witnesses: overdue_witnesses.iter().collect(),
             long_step: self.published.lock().long_step.clone(),
-            numbering: peers.ring.features().numbering(),
             exposure: peers.exposure,
             is_behind: self.registers.is_behind(),
             largest: self.registers.largest_collection(),
@@ -327,7 +325,7 @@ impl Facts<'_> {
                 "it serves, and pulls a large collection. Stop no other server meanwhile",
             )
         } else if let Some(step) = &self.long_step {
-            Health::new(HealthState::LongStep, describe_long_step(step, self.numbering))
+            Health::new(HealthState::LongStep, describe_long_step(step))
         } else if self.clock_error_ms.unsigned_abs() > EXPIRY_GRACE_MS {
             let error_s = Duration::from_millis(self.clock_error_ms.unsigned_abs()).as_secs_f64();
             let direction = if self.clock_error_ms > 0 { "ahead of" } else { "behind" };
@@ -352,11 +350,11 @@ fn describe_exposure(Exposure { held, copies }: Exposure) -> String {
 }
 
 /// Describes an overdue long step. The text omits the key, because it is also written to the log.
-fn describe_long_step(step: &LongStepReport, numbering: Numbering) -> String {
+fn describe_long_step(step: &LongStepReport) -> String {
     let LongStepReport { db, age_ms, script, .. } = step;
     let subject = if step.is_script() { format!("the script {script}") } else { "a command or MULTI".into() };
     let held = if *db < DATABASES { "a key of " } else { "" };
-    let number = numbering.number_of_stored(*db);
+    let number = numbering::number_of_stored(*db);
     format!("{subject} has held up {held}Redis database {number} for {} s", age_ms / 1_000)
 }
 
@@ -402,7 +400,7 @@ mod tests {
     fn a_long_step_is_reported_under_the_number_of_its_database() {
         for (db, place) in [(32, "up Redis database 0 "), (1, "up a key of Redis database 101 ")] {
             let step = LongStepReport { id: 0, db, age_ms: 5_000, script: String::new(), may_write: true };
-            assert!(describe_long_step(&step, Numbering::Bundles).contains(place), "{db}");
+            assert!(describe_long_step(&step).contains(place), "{db}");
         }
     }
 

@@ -11,12 +11,13 @@ use dkvs_commands::merged_value;
 use dkvs_core::causal::record::{Body, OpId, Record, Sibling, Write};
 use dkvs_core::merging::MergedValue;
 use dkvs_core::merkle::EntryHash;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{
-    AdminAnswer, AdminRequest, HintReport, KeyReport, NEEDS_DATACENTERS, OldNumbers, PeerReport, RingReport,
-    ScopedDefaults, SiblingReport, StatusReport,
+    AdminAnswer, AdminRequest, HintReport, KeyReport, PeerReport, RingReport, ScopedDefaults, SiblingReport,
+    StatedNumbering, StatusReport,
 };
 use dkvs_proto::message::health::HealthState;
 use dkvs_proto::message::register::RegisterReport;
@@ -53,22 +54,7 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
-        // A client that knows about datacenters wraps its requests about the view in `Aware`.
-        let (request, is_aware) = if let AdminRequest::Aware(request) = request {
-            (request.into(), true)
-        } else {
-            (request, false)
-        };
         match request {
-            AdminRequest::Ring
-            | AdminRequest::Cluster
-            | AdminRequest::Change(_)
-            | AdminRequest::Recover { .. }
-                if !is_aware && self.membership.views.view().has_datacenters() =>
-            {
-                AdminAnswer::Refused(Refusal::Invalid(NEEDS_DATACENTERS.into()))
-            }
-            AdminRequest::Aware(_) => unreachable!("a request about the view holds no other"),
             AdminRequest::Lag => AdminAnswer::Lag(self.owners.lag()),
             AdminRequest::Activity => self.activity.answer(&self.config).await,
             AdminRequest::DiskCapacity => AdminAnswer::DiskCapacity(self.owners.replica.disk_capacity()),
@@ -76,8 +62,7 @@ impl Status {
             AdminRequest::EvictionGoal(db) => AdminAnswer::EvictionGoal(self.registers.eviction_goal(db)),
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
                 Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
-                Some(_) | None if is_aware => AdminAnswer::ScopedRing(self.ring(), self.defaults()),
-                Some(_) | None => AdminAnswer::Ring(self.ring()),
+                Some(_) | None => AdminAnswer::Ring(self.ring(), self.defaults()),
             },
             AdminRequest::Status => AdminAnswer::Status(Box::new(self.status())),
             AdminRequest::Scan { after, len_max } => match self.owners.replica.scan(after, len_max).await {
@@ -98,7 +83,18 @@ impl Status {
             AdminRequest::Change(change) => self.membership.command(change).await,
             AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
             AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await,
-            AdminRequest::Renumber { epoch, numbering } => self.membership.renumber(epoch, numbering).await,
+            AdminRequest::Renumber { epoch, numbering: StatedNumbering::Bundles } => {
+                self.membership.renumber(epoch, Numbering::Bundles).await
+            }
+            AdminRequest::Renumber { epoch, numbering: StatedNumbering::Closed } => {
+                if self.config.eviction.check_open(Numbering::Closed).is_err() {
+                    return refused("evict_from names a database from 0 to 15, so these cannot be closed");
+                }
+                self.membership.renumber(epoch, Numbering::Closed).await
+            }
+            AdminRequest::Renumber { .. } | AdminRequest::OldNumbers => {
+                refused("the old numbering of the databases has ended: upgrade dkvs-client")
+            }
             AdminRequest::Revoked => {
                 self.membership.report_revoked().map_or_else(AdminAnswer::Refused, AdminAnswer::Revoked)
             }
@@ -107,10 +103,6 @@ impl Status {
                 .add_revoked(names)
                 .await
                 .map_or_else(AdminAnswer::Refused, AdminAnswer::Revoked),
-            AdminRequest::OldNumbers => {
-                let are_caches = self.config.eviction.has_low_numbers();
-                AdminAnswer::OldNumbers(OldNumbers { are_caches, ..(self.config.old_numbers)() })
-            }
             AdminRequest::Registers => AdminAnswer::Registers(self.registers.report()),
             AdminRequest::RegisterCounts => {
                 let Owners { peers, replica, .. } = &*self.owners;
@@ -312,4 +304,8 @@ fn hint_report(target: ServerIndex, key: &[u8], hint: Option<&Hint>, bytes: u64)
         vv: record.into_iter().flat_map(|record| record.vv().iter()).collect(),
         siblings: record.into_iter().flat_map(sibling_reports).collect(),
     }
+}
+
+fn refused(reason: &str) -> AdminAnswer {
+    AdminAnswer::Refused(Refusal::Invalid(reason.into()))
 }

@@ -35,8 +35,7 @@ impl ClientReply {
         replica: &Rc<Replica>,
     ) -> Self {
         let operation = match request {
-            ClientRequest::Put(Put { forwarded: true, .. })
-            | ClientRequest::ScopedPut(Put { forwarded: true, .. }, _)
+            ClientRequest::Put(Put { forwarded: true, .. }, _)
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Barrier(_)
             | ClientRequest::Propose(_)
@@ -44,25 +43,22 @@ impl ClientReply {
             | ClientRequest::Watch(_)
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
-            | ClientRequest::WritePages(_)
-            | ClientRequest::WritePagesFor(..)
+            | ClientRequest::WritePages(..)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections
             | ClientRequest::FrontEnd(_) => None,
-            ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _) => {
+            ClientRequest::Put(put, _) => {
                 Some(if put.body == PutBody::Tombstone { Operation::Delete } else { Operation::Put })
             }
             ClientRequest::Edit(_) => Some(Operation::Put),
-            ClientRequest::Get(_) | ClientRequest::ScopedGet(..) => Some(Operation::Get),
+            ClientRequest::Get(..) => Some(Operation::Get),
             ClientRequest::Read(Read { with_values: true, .. })
             | ClientRequest::ReadMany(ReadMany { with_values: true, .. }) => Some(Operation::Read),
             ClientRequest::Read(Read { with_values: false, .. })
             | ClientRequest::ReadMany(ReadMany { with_values: false, .. }) => Some(Operation::Check),
-            ClientRequest::List(_)
-            | ClientRequest::ListItems(_)
-            | ClientRequest::ReadRun(_)
-            | ClientRequest::ReadRange(_)
-            | ClientRequest::ListRegisters { .. } => Some(Operation::List),
+            ClientRequest::List(..) | ClientRequest::ReadRun(_) | ClientRequest::ReadRange(_) => {
+                Some(Operation::List)
+            }
         };
         let is_long = operation == Some(Operation::List) || !is_foreground(request);
         let replica = if is_long { Weak::new() } else { Rc::downgrade(replica) };
@@ -126,8 +122,7 @@ pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
             | ClientRequest::Watch(_)
             | ClientRequest::ReadRun(_)
             | ClientRequest::WriteRun(_)
-            | ClientRequest::WritePages(_)
-            | ClientRequest::WritePagesFor(..)
+            | ClientRequest::WritePages(..)
     )
 }
 

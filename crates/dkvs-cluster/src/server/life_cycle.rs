@@ -25,8 +25,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::parts::{Background, ServerParts};
 use super::startup::{
-    check_protocol, check_registers, first_dispatcher, first_view, invalid, replica_config, ring_of,
-    store_initial_keys,
+    check_caches, check_protocol, check_registers, first_dispatcher, first_view, invalid, replica_config,
+    ring_of, store_initial_keys,
 };
 use crate::config::ServerConfig;
 use crate::dispatch::current::CurrentDispatcher;
@@ -98,6 +98,7 @@ impl Server {
         let view = kept.view.clone().unwrap_or_else(|| first_view(&config));
         view.goal().check_datacenters().map_err(invalid)?;
         check_protocol(&config, &view)?;
+        check_caches(&config, &view)?;
         config.endpoint.keys.revoke(&kept.revoked).map_err(invalid)?;
 
         let replica_config = replica_config(&config, &view, &initial)?;

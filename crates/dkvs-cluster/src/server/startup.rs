@@ -111,6 +111,12 @@ pub(super) fn check_protocol(config: &ServerConfig, view: &View) -> Result<(), R
     Ok(())
 }
 
+/// Refuses an `evict_from` whose number has meant other keys than it will once the databases are opened.
+pub(super) fn check_caches(config: &ServerConfig, view: &View) -> Result<(), ReplicaError> {
+    let numbering = view.features().granted(config.wish()).numbering();
+    config.eviction.check_open(numbering).map_err(|closed| invalid(format!("correct evict_from: {closed}")))
+}
+
 pub(super) fn ring_of(config: &ServerConfig, view: &View) -> Ring {
     if view.epoch == 0 {
         (*config.ring).clone().with_copies(first_copies(config)).with_features(view.features())

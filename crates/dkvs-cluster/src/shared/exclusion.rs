@@ -30,7 +30,7 @@ impl Exclusion {
             Self::OlderCopy => "its data is an older copy, and deleted values could return",
             Self::OtherCluster => "another cluster uses the same server names",
             Self::OlderPeer => {
-                "another server, which its log names, is older than 0.5.0: stop all servers, and start them on the new \
+                "another server, which its log names, is older than 0.6.0: stop all servers, and start them on the new \
                  programs"
             }
             Self::Left => "it has left the cluster",

@@ -110,14 +110,9 @@ impl Owners {
         options: WriteOptions,
         deadline: impl Into<CallDeadline>,
     ) -> Result<Vec<Dot>, OwnerAnswer> {
-        let entries: Vec<DigestedEntry> = entries.into_iter().map(Into::into).collect();
-        let has_digests = entries.iter().any(|entry| entry.digest.is_some());
-        let ask = if has_digests {
-            let WriteOptions { durability, cause, copies } = options;
-            Ask::MergeDigested { entries, durability, cause, copies }
-        } else {
-            ask_to_merge(entries.into_iter().map(Entry::from).collect(), options)
-        };
+        let WriteOptions { durability, cause, copies } = options;
+        let ask =
+            Ask::Merge { entries: entries.into_iter().map(Into::into).collect(), durability, cause, copies };
         merged(self.peers.ask(server, ask, deadline).await?)
     }
 
@@ -432,19 +427,6 @@ pub(crate) fn len_of(entries: &[Entry]) -> usize {
 /// The records of a message that has no digests.
 pub(crate) fn without_digests(entries: Vec<Entry>) -> Vec<DigestedEntry> {
     entries.into_iter().map(DigestedEntry::from).collect()
-}
-
-/// The shortest message without digests that has these records and options.
-fn ask_to_merge(mut entries: Vec<Entry>, WriteOptions { durability, cause, copies }: WriteOptions) -> Ask {
-    if copies > 0 {
-        Ask::MergeExtra { entries, durability, cause, copies }
-    } else if entries.len() == 1
-        && let Some(Entry { key, record }) = entries.pop()
-    {
-        Ask::Merge { key, record, durability, cause }
-    } else {
-        Ask::MergeMany { entries, durability, cause }
-    }
 }
 
 /// The error as clients see it.

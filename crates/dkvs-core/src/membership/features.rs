@@ -8,38 +8,23 @@
 //! ```text
 //!   BITS           MEANING
 //!   bits 0 to 6    the protocol
-//!        7, 15     the numbering of the Redis databases
+//!        7, 15     the numbering of the Redis databases. They are open if only bit 7 is set
 //!        8 to 13   how often registers were recovered
 //!        14        no membership change has happened, although the epoch is above 1
 //! ```
 //!
 //! A server reports its own protocol and numbering in the same way: see [`Wish`].
 
-use crate::numbering::{Db0, Numbering};
+use crate::numbering::Numbering;
 
 /// The protocol of a new cluster, until its servers have [met](Features::has_met).
 pub const FIRST_PROTOCOL: u16 = 1;
 
-/// The oldest protocol that a server may speak, which is that of release 0.5.0.
+/// The oldest protocol that a server may speak, which is that of release 0.6.0.
 ///
 /// A stored view may have a lower number, which counts as this one. Only Paxos raises it, because the id of a ring
 /// includes it.
-pub const OLDEST_PROTOCOL: u16 = 18;
-
-/// The protocol in which front ends tell each other where the writes of departed clients wait.
-pub const HELD_UP_PROTOCOL: u16 = 19;
-
-/// The protocol in which front ends tell each other of lost pub/sub messages.
-pub const GAPS_PROTOCOL: u16 = 19;
-
-/// The protocol in which servers share the names of revoked clients.
-pub const REVOCATIONS_PROTOCOL: u16 = 19;
-
-/// The protocol in which the Redis databases 0 to 15 can be bundles.
-pub const NUMBERING_PROTOCOL: u16 = 19;
-
-/// The protocol in which a bundle may have a log.
-pub const BUNDLE_LOG_PROTOCOL: u16 = 19;
+pub const OLDEST_PROTOCOL: u16 = 19;
 
 /// The protocol in which the channels of limited credentials are kept apart.
 pub const CHANNEL_SCOPES_PROTOCOL: u16 = 20;
@@ -56,20 +41,18 @@ pub const REVOKED_NAMES_PROTOCOL: u16 = 20;
 /// The protocol in which an import can seal a bundle.
 pub const SEALS_PROTOCOL: u16 = 20;
 
+/// The protocol in which no server has quorum keys or registers in the Redis databases 0 to 15.
+pub const ONE_NUMBERING_PROTOCOL: u16 = 20;
+
 const PROTOCOL: u16 = 0x7f;
-const BUNDLE: u16 = 1 << 7;
+const OPEN: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;
 const RECOVERIES_MAX: u16 = 63;
 const FIRST_LAYOUT: u16 = 1 << 14;
-const ATOMIC: u16 = 1 << 15;
+const NUMBERING: u16 = OPEN | 1 << 15;
 
-/// The flags of a [`Wish`].
-const WISHES: [(u16, Numbering); 4] = [
-    (1 << 12, Numbering::Bundles),
-    (1 << 13, Numbering::Old(Db0::Bundle)),
-    (1 << 14, Numbering::Old(Db0::Quorum)),
-    (1 << 15, Numbering::Old(Db0::Atomic)),
-];
+/// The flag of a [`Wish`] for new data.
+const WISH_NEW: u16 = 1 << 12;
 
 /// The settings that all servers share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +63,9 @@ pub struct ClusterSettings {
     /// The number of register *recoveries*. In a recovery, an operator lets all servers vote with the registers that
     /// they hold, even after a rollback or corruption.
     pub recoveries: u16,
-    /// What the Redis databases 0 to 15 hold.
-    pub numbering: Numbering,
+    /// They must stay as they are while the numbers are closed: to a server of protocol 19, they tell what its Redis
+    /// database 0 holds.
+    pub(crate) numbering_bits: u16,
     /// Whether no membership change has happened, although the epoch is above 1.
     pub has_first_layout: bool,
 }
@@ -91,15 +75,23 @@ impl ClusterSettings {
     /// numbering only once, when the servers meet.
     #[must_use]
     pub fn granted(self, wish: Wish) -> Self {
-        let protocol = self.protocol.max(wish.protocol);
-        let numbering = match wish.numbering {
-            _ if self.numbering != Numbering::Undecided || protocol <= FIRST_PROTOCOL => self.numbering,
-            Numbering::Bundles if protocol >= NUMBERING_PROTOCOL => Numbering::Bundles,
-            Numbering::Old(db0) => Numbering::Old(db0),
-            // Some server has data of an earlier release, which served quorum keys until all had met.
-            Numbering::Bundles | Numbering::Undecided => Numbering::Old(Db0::Quorum),
-        };
-        Self { protocol, numbering, ..self }
+        let next = Self { protocol: self.protocol.max(wish.protocol), ..self };
+        let is_meeting = self.protocol <= FIRST_PROTOCOL && next.protocol > FIRST_PROTOCOL;
+        if is_meeting { next.renumbered(wish.is_new) } else { next }
+    }
+
+    /// Whether the cluster serves the Redis databases 0 to 15.
+    #[must_use]
+    pub fn numbering(self) -> Numbering {
+        match self.numbering_bits {
+            _ if self.protocol <= FIRST_PROTOCOL => Numbering::Undecided,
+            OPEN => Numbering::Bundles,
+            _ => Numbering::Closed,
+        }
+    }
+
+    pub(crate) fn renumbered(self, is_open: bool) -> Self {
+        Self { numbering_bits: if is_open { OPEN } else { 0 }, ..self }
     }
 
     /// The settings after one more recovery. `None` if the servers have not met, or the count is at its limit.
@@ -114,13 +106,7 @@ impl ClusterSettings {
     #[must_use]
     pub fn encode(self) -> u16 {
         let layout = if self.has_first_layout { FIRST_LAYOUT } else { 0 };
-        let mode = match self.numbering {
-            Numbering::Undecided | Numbering::Old(Db0::Quorum) => 0,
-            Numbering::Old(Db0::Atomic) => ATOMIC,
-            Numbering::Old(Db0::Bundle) => ATOMIC | BUNDLE,
-            Numbering::Bundles => BUNDLE,
-        };
-        self.protocol & PROTOCOL | self.recoveries << RECOVERIES_SHIFT | layout | mode
+        self.protocol & PROTOCOL | self.recoveries << RECOVERIES_SHIFT | layout | self.numbering_bits
     }
 }
 
@@ -136,13 +122,7 @@ impl Features {
         ClusterSettings {
             protocol: self.0 & PROTOCOL,
             recoveries: self.0 >> RECOVERIES_SHIFT & RECOVERIES_MAX,
-            numbering: match self.0 & (ATOMIC | BUNDLE) {
-                _ if self.0 & PROTOCOL <= FIRST_PROTOCOL => Numbering::Undecided,
-                0 => Numbering::Old(Db0::Quorum),
-                ATOMIC => Numbering::Old(Db0::Atomic),
-                BUNDLE => Numbering::Bundles,
-                _ => Numbering::Old(Db0::Bundle),
-            },
+            numbering_bits: self.0 & NUMBERING,
             has_first_layout: self.0 & FIRST_LAYOUT != 0,
         }
     }
@@ -169,7 +149,7 @@ impl Features {
     /// See [`ClusterSettings::numbering`].
     #[must_use]
     pub fn numbering(self) -> Numbering {
-        self.decode().numbering
+        self.decode().numbering()
     }
 
     /// See [`ClusterSettings::recoveries`].
@@ -191,29 +171,27 @@ impl Features {
 pub struct Wish {
     /// The newest protocol spoken.
     pub protocol: u16,
-    /// The numbering for a cluster whose servers have not met. Undecided if the server has no wish.
-    pub numbering: Numbering,
+    /// Whether no release before 0.6.0 has written its data. Only if that holds for all founders do they open the Redis
+    /// databases 0 to 15.
+    pub is_new: bool,
 }
 
 impl Wish {
-    /// Reads the number that a server reports: the protocol, and a flag for its numbering.
+    /// Undoes [`Wish::bits`].
     #[must_use]
     pub fn from_bits(bits: u16) -> Self {
-        let wished = WISHES.into_iter().find(|(flag, _)| bits & flag != 0);
-        Self { protocol: bits & PROTOCOL, numbering: wished.map_or(Numbering::Undecided, |(_, it)| it) }
+        Self { protocol: bits & PROTOCOL, is_new: bits & WISH_NEW != 0 }
     }
 
     /// Encodes the wish as the number that a server reports.
     #[must_use]
     pub fn bits(self) -> u16 {
-        let wished = WISHES.into_iter().find(|(_, numbering)| self.numbering == *numbering);
-        self.protocol | wished.map_or(0, |(flag, _)| flag)
+        self.protocol | if self.is_new { WISH_NEW } else { 0 }
     }
 
-    /// The wish that two servers share: the lower protocol, and the numbering if they agree on it.
+    /// The wish that two servers share.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        let numbering = if self.numbering == other.numbering { self.numbering } else { Numbering::Undecided };
-        Self { protocol: self.protocol.min(other.protocol), numbering }
+        Self { protocol: self.protocol.min(other.protocol), is_new: self.is_new && other.is_new }
     }
 }

@@ -38,9 +38,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::membership::features::NUMBERING_PROTOCOL;
+use crate::membership::features::ONE_NUMBERING_PROTOCOL;
 pub use crate::membership::features::{ClusterSettings, FIRST_PROTOCOL, Features, Wish};
-use crate::numbering::Numbering;
 use crate::quorum::N_DEFAULT;
 use crate::ring::servers::{ServerEntry, ServerList, ServerName, ServersError, ServersFault};
 
@@ -389,7 +388,7 @@ impl View {
         }
     }
 
-    /// The view that records the protocol that all servers speak, and the mode of database 0 that they agree on. `None`
+    /// The view that records the protocol that all servers speak, and the numbering that they agree on. `None`
     /// during a membership change, or if the view already has both and the disks.
     #[must_use]
     pub fn granted(&self, wish: Wish) -> Option<Self> {
@@ -414,14 +413,15 @@ impl View {
         Some(self.next_with(self.settings().recovered()?))
     }
 
-    /// The view with another numbering of the Redis databases. `None` during a membership change, and until all servers
-    /// know both numberings.
+    /// The view that opens or closes the Redis databases 0 to 15. `None` during a membership change, and while some
+    /// server may still have other keys under these numbers.
     #[must_use]
-    pub fn renumbered(&self, numbering: Numbering) -> Option<Self> {
-        let is_ready = self.new.is_none() && self.features().speaks(NUMBERING_PROTOCOL);
+    pub fn renumbered(&self, is_open: bool) -> Option<Self> {
+        let is_ready = self.new.is_none() && self.features().speaks(ONE_NUMBERING_PROTOCOL);
         let has_first_layout = self.epoch > 0 && self.is_first_layout();
-        (is_ready && numbering != Numbering::Undecided)
-            .then(|| self.next_with(ClusterSettings { numbering, has_first_layout, ..self.settings() }))
+        is_ready.then(|| {
+            self.next_with(ClusterSettings { has_first_layout, ..self.settings().renumbered(is_open) })
+        })
     }
 
     fn next_with(&self, settings: ClusterSettings) -> Self {

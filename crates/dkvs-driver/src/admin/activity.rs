@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::item::ItemName;
+use dkvs_core::numbering;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all;
 use dkvs_proto::message::activity::{ActivityReport, KeyTraffic};
@@ -95,7 +96,7 @@ impl Driver {
         // Servers count under stored numbers, which are the same in every view.
         for key in &mut activity.busiest {
             if let KeySpace::Database(db) = &mut key.space {
-                *db = snapshot.ring.features().numbering().number_of_stored(*db);
+                *db = numbering::number_of_stored(*db);
             }
         }
         activity

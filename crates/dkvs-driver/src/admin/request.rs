@@ -4,11 +4,10 @@
 //! a server's own data is sent together with a status request. A status identifies its sender, because it lists all
 //! servers except the sender.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{CallError, CallOptions, Endpoint};
+use dkvs_net::CallOptions;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::Failure;
 use dkvs_proto::message::{Answer, Refusal, Request};
@@ -45,24 +44,6 @@ impl From<&ServerName> for ServerRef {
 /// Whether a request has failed because another server has answered it.
 pub fn has_met_another(error: &Error) -> bool {
     matches!(error, Error::Connect { reason: FailureReason::AnotherServer, .. })
-}
-
-/// Sends an admin request in the form that the server accepts: the datacenter-aware form if the cluster has
-/// datacenters, and otherwise the plain form, which older servers understand too.
-pub async fn call_admin_at(
-    endpoint: &Endpoint,
-    to: SocketAddr,
-    request: AdminRequest,
-    has_datacenters: bool,
-    options: CallOptions,
-) -> Result<Answer, CallError> {
-    if !has_datacenters {
-        match endpoint.call(to, &Request::Admin(request.clone()), options.clone()).await {
-            Ok(Answer::Admin(AdminAnswer::Refused(refusal))) if refusal.needs_datacenters() => {}
-            answer => return answer,
-        }
-    }
-    endpoint.call(to, &Request::Admin(request.aware()), options).await
 }
 
 impl Driver {
@@ -125,7 +106,7 @@ impl Driver {
         let answer = if matches!(request, AdminRequest::Scan { .. }) {
             self.endpoint().call_by_stream(to, &Request::Admin(request), options).await
         } else {
-            call_admin_at(self.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
+            self.endpoint().call(to, &Request::Admin(request), options).await
         };
         match answer.map_err(|error| no_answer(FailureReason::from(&error)))? {
             Answer::Admin(AdminAnswer::Refused(refusal @ Refusal::WrongRing { .. })) => {
@@ -158,7 +139,6 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         AdminRequest::Ring
         | AdminRequest::Status
         | AdminRequest::Cluster
-        | AdminRequest::Aware(_)
         | AdminRequest::DiskCapacity
         | AdminRequest::Memory
         | AdminRequest::EvictionGoal(_)

@@ -9,11 +9,11 @@ use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerList, ServerName};
 use dkvs_net::{Addresses, CallOptions, DynSocket, Port, resolve};
+use dkvs_proto::message::Request;
 use dkvs_proto::message::admin::AdminRequest;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::admin::request::call_admin_at;
 use crate::driver::config::ClientConfig;
 use crate::driver::{Driver, SILENCE_SHARE, endpoint};
 use crate::error::{Error, OwnerReport, no_server};
@@ -97,5 +97,5 @@ async fn ask(server: &ServerName, config: &ClientConfig, deadline: Instant) -> R
     let to = resolve(&server.host().to_string(), server.port()).await.map_err(|error| failed(&error))?;
     let port = Port::for_calls(&[to]).map_err(|error| failed(&error))?;
     let (endpoint, _) = endpoint(DynSocket::from(port), config).map_err(|error| failed(&error))?;
-    ring_in(call_admin_at(&endpoint, to, AdminRequest::Ring, false, CallOptions::until(deadline)).await)
+    ring_in(endpoint.call(to, &Request::Admin(AdminRequest::Ring), CallOptions::until(deadline)).await)
 }

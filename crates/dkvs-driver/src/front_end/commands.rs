@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering::{self, NoDatabase, Numbering};
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
+use tokio::time::{Instant, timeout_at};
 
 use crate::driver::Driver;
+use crate::error::Error;
 use crate::register::RegisterDriver;
 
 impl Driver {
@@ -17,6 +19,18 @@ impl Driver {
     #[must_use]
     pub fn numbering(&self) -> Numbering {
         self.snapshot().ring.features().numbering()
+    }
+
+    /// The keys of a database, if the cluster serves it. For 0 to 15, that may wait until the servers have met.
+    pub async fn keyspace(&self, number: u8, deadline: Instant) -> Result<Keyspace, Error> {
+        let keyspace = numbering::keyspace(number).ok_or_else(|| Error::Usage(NoDatabase.to_string()))?;
+        if self.numbering().check(keyspace).is_err() {
+            // The operator may just have opened it.
+            let _is_latest = timeout_at(deadline, self.refresh_locally()).await;
+            self.with_registers(deadline).await?;
+        }
+        self.numbering().check(keyspace).map_err(|closed| Error::Usage(closed.to_string()))?;
+        Ok(keyspace)
     }
 
     /// The register that holds a key. A `timeout` of `None` is the client's usual one.

@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::item::{ItemName, SORT_KEY_LEN_MAX};
-use dkvs_core::membership::features::{Features, NUMBERING_PROTOCOL};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::Count;
@@ -34,6 +33,7 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
+use dkvs_proto::message::run::RunNames;
 use futures::future::{BoxFuture, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
@@ -105,14 +105,11 @@ impl Listing {
         if let Self::Registers(_) = self { name.slice(name.len().min(1)..) } else { name }
     }
 
-    fn request(self, list: wire::List, features: Features) -> ClientRequest {
+    fn names(self) -> RunNames {
         match self {
-            Self::Registers(0) if features.speaks(NUMBERING_PROTOCOL) => {
-                ClientRequest::ListRegisters { list, db: wire::NAMESPACE_0 }
-            }
-            Self::Registers(db) => ClientRequest::ListRegisters { list, db },
-            Self::Keys | Self::LastWrites => ClientRequest::List(list),
-            Self::Items | Self::PartitionKeys => ClientRequest::ListItems(list),
+            Self::Registers(db) => RunNames::Registers(db),
+            Self::Keys | Self::LastWrites => RunNames::Keys,
+            Self::Items | Self::PartitionKeys => RunNames::Items,
         }
     }
 
@@ -197,7 +194,7 @@ impl Driver {
                 last,
                 records_max: u32::try_from(pace.records()).unwrap_or(u32::MAX),
             };
-            let request = |owner| listing.request(list(owner), snapshot.ring.features());
+            let request = |owner| ClientRequest::List(list(owner), listing.names());
             let lists = counts.iter().map(|&count| {
                 self.lists(snapshot, readers(snapshot, from, count, 0), count, &request, pace.deadline())
             });

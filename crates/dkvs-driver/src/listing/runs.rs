@@ -17,7 +17,7 @@ use dkvs_core::quorum::scope::Count;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List, Listed, ListedKey, Token};
-use dkvs_proto::message::run::{OwnRun, ReadRun, RunContent, RunNames, RunPart};
+use dkvs_proto::message::run::{OwnRun, ReadRun, RunContent, RunPart};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -197,11 +197,7 @@ impl RunReader {
         if !request.snapshot.ring.features().has_met() {
             return Ok(None);
         }
-        let names = match self.listing {
-            Listing::Keys | Listing::LastWrites => RunNames::Keys,
-            Listing::Items | Listing::PartitionKeys => RunNames::Items,
-            Listing::Registers(db) => RunNames::Registers(db),
-        };
+        let names = self.listing.names();
         let read = ClientRequest::ReadRun(ReadRun { list: request.list(owner, records), names, wanted });
         self.pace.begin();
         let answer =
@@ -227,8 +223,7 @@ impl RunReader {
     ) -> Result<(Vec<(Bytes, RunValue)>, Option<ListCursor>), Error> {
         let records = run.as_ref().map_or(self.records(), |run| run.records);
         self.pace.begin();
-        let features = request.snapshot.ring.features();
-        let ask = |owner| self.listing.request(request.list(owner, records), features);
+        let ask = |owner| ClientRequest::List(request.list(owner, records), self.listing.names());
         let lists = request.counts.iter().map(|&count| {
             let owners = readers(request.snapshot, request.from.0, count, self.rotation);
             self.driver.lists(request.snapshot, owners, count, &ask, self.pace.deadline())

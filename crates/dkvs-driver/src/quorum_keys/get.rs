@@ -198,7 +198,8 @@ impl GetRequest {
             }
         }
         let request = |AttemptFields { ring, n, r, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
-            ClientRequest::get(wire::Get { ring, key: self.key.clone(), n, r, timeout_ms, sloppy }, scoped)
+            let get = wire::Get { ring, key: self.key.clone(), n, r, timeout_ms, sloppy };
+            ClientRequest::Get(get, scoped.unwrap_or_default())
         };
         let read = |answer| if let ClientAnswer::Get(done) = answer { Some(done) } else { None };
         let task = Task {

@@ -38,12 +38,11 @@ impl Driver {
     ) -> oneshot::Receiver<ProposerAnswer> {
         let command_len = match &command.action {
             Action::Change { command, .. } | Action::Read(command) => command.len(),
-            Action::Commit { command, .. } | Action::ChangeAbove { command, .. } => {
-                command.len() + VERSION_LEN
+            Action::ChangeAbove { command, .. } => command.len() + VERSION_LEN,
+            Action::Commit { command, effect, .. } => {
+                command.len() + VERSION_LEN + effect.map_or(0, |_| EFFECT_LEN)
             }
-            Action::CommitFor { command, .. } => command.len() + VERSION_LEN + EFFECT_LEN,
-            Action::Reserve { .. }
-            | Action::ReserveStored { .. }
+            Action::ReserveStored { .. }
             | Action::ReserveLong { .. }
             | Action::Release(_)
             | Action::Settle => 0,

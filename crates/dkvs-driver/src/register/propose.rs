@@ -188,9 +188,7 @@ impl Operation for Submission<'_> {
         let to =
             || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, patience: self.patience };
         let mut command = Order { name: name.clone(), action: self.action.clone() };
-        if let Action::Commit { has_your_time, .. } | Action::CommitFor { has_your_time, .. } =
-            &mut command.action
-        {
+        if let Action::Commit { has_your_time, .. } = &mut command.action {
             *has_your_time = self.hint == Some(ProposerHint::Proposer(snapshot.ring.id(), owner));
         }
         let Attempts { deadline, extension, .. } = *attempts;

@@ -32,10 +32,6 @@ impl Snapshot {
         let elsewhere =
             |theirs| Error::WrongRing { server: self.name(server), theirs, ours: self.ring.id().to_string() };
         match refusal {
-            // The client's ring predates the datacenters. Reporting a wrong ring makes it fetch the new view.
-            Refusal::Invalid(_) if refusal.needs_datacenters() => {
-                (RouteReply::Refused, elsewhere("with datacenters".into()))
-            }
             Refusal::Overloaded
             | Refusal::Stopping
             | Refusal::NotOwner

@@ -29,13 +29,13 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallOptions;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::Answer;
+use dkvs_proto::message::Request;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::admin::request::call_admin_at;
 use crate::driver::{Driver, silent};
 use crate::error::{Error, OwnerReport};
 use crate::failure_reason::FailureReason;
@@ -260,9 +260,8 @@ impl Driver {
     ) -> Result<Reported, OwnerReport> {
         let to =
             snapshot.address_of(server).map_err(|error| OwnerReport::Failed(error.to_string().into()))?;
-        let has_datacenters = snapshot.ring.has_datacenters();
         let options = CallOptions::until(deadline);
-        ring_in(call_admin_at(self.endpoint(), to, AdminRequest::Ring, has_datacenters, options).await)
+        ring_in(self.endpoint().call(to, &Request::Admin(AdminRequest::Ring), options).await)
     }
 
     /// Asks `first` for the ring, then the others, until one answers.
@@ -336,10 +335,7 @@ impl Driver {
 
 pub(crate) fn ring_in(answer: Result<Answer, dkvs_net::CallError>) -> Result<Reported, OwnerReport> {
     match answer {
-        Ok(Answer::Admin(AdminAnswer::Ring(ring))) => Ok(Reported { ring, scoped: None }),
-        Ok(Answer::Admin(AdminAnswer::ScopedRing(ring, scoped))) => {
-            Ok(Reported { ring, scoped: Some(scoped) })
-        }
+        Ok(Answer::Admin(AdminAnswer::Ring(ring, scoped))) => Ok(Reported { ring, scoped }),
         Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => {
             Err(OwnerReport::Failed(FailureReason::from(&refusal)))
         }

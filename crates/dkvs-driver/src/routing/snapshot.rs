@@ -71,7 +71,7 @@ pub struct AttemptFields {
 /// A server's answer about its ring.
 pub(crate) struct Reported {
     pub(crate) ring: RingReport,
-    pub(crate) scoped: Option<ScopedDefaults>,
+    pub(crate) scoped: ScopedDefaults,
 }
 
 /// The cluster at one moment.
@@ -151,7 +151,7 @@ impl Snapshot {
         addresses: Addresses,
         Reported { ring: report, scoped }: &Reported,
     ) -> Self {
-        let scoped = if ring.has_datacenters() { *scoped } else { None };
+        let scoped = ring.has_datacenters().then_some(*scoped);
         let plain = [ring.copies(), report.r.into(), report.w.into()];
         let [n, r, w] = scoped.map_or(plain, |scoped| scoped.quorum.map(usize::from));
         let defaults = Quorum::new(n, r, w).ok();

@@ -136,8 +136,8 @@ function showRegisters(reports, hasRegisters, db0, stopped) {
     refused.set(reason, counts.set(command, (counts.get(command) ?? 0) + count));
   }
   const most = counts => [...counts].sort((a, b) => b[1] - a[1]).map(([command, count]) => `${command} ${short(count)}×`);
-  const oldDb0 = { quorum: 'quorum keys', atomic: 'registers', bundle: 'the bundle of database 16' }[db0];
-  const useBundle = `Use a database from ${oldDb0 ? 16 : 0} to 31`;
+  const isClosed = db0 === 'closed';
+  const useBundle = `Use a database from ${isClosed ? 16 : 0} to 31`;
   const cures = { quorum_keys: useBundle, several_keys: `${useBundle}, the same one for all keys of a step`,
     limit: 'Too large, so nothing was changed', flush_off: 'Set redis_flush', unsupported: 'Not in DKVS' };
   const some = list => [...list.slice(0, PAIRS_SHOWN), ...list.length > PAIRS_SHOWN ? [`${list.length - PAIRS_SHOWN} more`] : []];
@@ -147,7 +147,7 @@ function showRegisters(reports, hasRegisters, db0, stopped) {
     row('Copies', [plural(total('registers'), 'value'), plural(total('tombstones'), 'deletion'), bytes(total('bytes'))].join(' · ')),
     row('Commands since the start', `${short(total('done'))} done · ${short(total('not_done'))} not done · ${short(total('unknown'))} unknown`),
     row('Contention', `${plural(total('conflicts'), 'failed compare-and-set')} · ${plural(total('refused_rounds'), 'collision')} between servers`),
-    ...oldDb0 ? [row('Redis database 0', `${oldDb0}. “dkvs-client cluster renumber” makes 0 to 15 bundles`)] : [],
+    ...isClosed ? [row('Redis databases 0 to 15', 'closed. “dkvs-client cluster renumber” opens them, empty')] : [],
     ...[...refused].map(([reason, counts]) => row('Refused', `${some(most(counts)).join(' · ')}. ${cures[reason]}`, true)));
 }
 

@@ -7,8 +7,6 @@
 const numbersFrom = (first, length) => Array.from({ length }, (_, place) => String(first + place));
 
 const REDIS_DATABASES = numbersFrom(0, 32);
-/** In the old numbering of an upgraded cluster, the databases below this one are other names for registers and quorum keys. */
-const FIRST_OLD_BUNDLE = 16;
 const QUORUM_DATABASE = '100';
 const REGISTER_DATABASES = numbersFrom(101, 16);
 const DATABASES = [...REDIS_DATABASES, ...REGISTER_DATABASES];
@@ -41,16 +39,13 @@ const spaceNamed = name => name === QUORUM_DATABASE ? 'keys' : SPACES.find(space
 const isAllowed = space => overview?.allowed?.includes(Number(isDatabase(space) ? space : QUORUM_DATABASE)) ?? true;
 
 /** @param {Space} space */
-function isBundle(space) {
-  const db0 = overview?.redis_db0;
-  return REDIS_DATABASES.includes(space) && (db0 === 'own' || Number(space) >= FIRST_OLD_BUNDLE || space === '0' && db0 === 'bundle');
-}
+const isBundle = space => REDIS_DATABASES.includes(space);
 
 /** @param {Space} space */
 const spaceName = space => ({ keys: 'Quorum keys', items: 'Items' })[space] ?? `Database ${space}`;
 
-/** @returns {Space} The space that a Redis client sees as its database 0. */
-const redisDefault = () => ['own', 'atomic', 'bundle'].includes(overview?.redis_db0 ?? '') ? '0' : 'keys';
+/** @returns {Space} Redis database 0, if the cluster serves it. */
+const redisDefault = () => overview?.redis_db0 === 'own' ? '0' : 'keys';
 
 /** @returns {Space} The page opens on this space if none has keys. */
 const defaultSpace = () => isAllowed(redisDefault()) ? redisDefault() : SPACES.find(isAllowed) ?? 'keys';
@@ -63,11 +58,10 @@ const likelySpaces = () => [...new Set([defaultSpace(), 'keys', 'items', ...used
 /** @param {Space} space */
 function spaceNote(space) {
   if (space === 'items') return 'Partition keys, each with its items in order. Redis clients do not see them.';
-  const hasQuorumKeys = space === 'keys' || space === '0' && overview?.redis_db0 === 'quorum';
-  const what = hasQuorumKeys ? 'Values, and counters, sets and hashes that merge.'
+  const what = space === 'keys' ? 'Values, and counters, sets and hashes that merge.'
     : isBundle(space) ? 'The keys of one bundle, which live and change together.'
     : 'Registers, collections and locks.';
-  const number = space !== 'keys' ? space : overview?.redis_db0 === 'quorum' ? `0 and ${QUORUM_DATABASE}` : QUORUM_DATABASE;
+  const number = space === 'keys' ? QUORUM_DATABASE : space;
   return `${what} Redis clients see them in database ${number}.`;
 }
 
@@ -84,7 +78,7 @@ function spaceButton(space) {
  */
 function fillSpaceButton(button, space) {
   const count = overview?.databases?.find(({ db }) => String(db) === space)?.keys;
-  const facts = dotted(count && `~${short(count)}`, space === 'keys' && overview?.redis_db0 === 'quorum' && 'Redis db 0');
+  const facts = count ? `~${short(count)}` : '';
   button.setAttribute('aria-pressed', String(space === chosenSpace));
   button.children[0].setAttribute('title', count ? `About ${plural(count, 'key')}` : '');
   write(button.children[0], facts && ` ${facts}`);

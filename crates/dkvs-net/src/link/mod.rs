@@ -11,7 +11,7 @@
 //!     probes ──────────── UDP ──────────>  signs of life; they extend leases
 //! ```
 //! A link is an optimization, and no call depends on it. Without one, or if it breaks, a call takes a connection of its
-//! own ([`crate::tcp`]), with the same id. Older servers accept no links.
+//! own ([`crate::tcp`]), with the same id.
 //!
 //! A [local] link reaches a server of the same process. It carries all messages, and neither encodes nor encrypts them.
 //!

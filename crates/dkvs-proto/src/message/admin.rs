@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use dkvs_core::eviction::EvictionGoal;
 pub use dkvs_core::membership::failure_detector::Liveness;
-use dkvs_core::numbering::Numbering;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
@@ -18,10 +17,12 @@ pub use super::memory::{MemoryReport, MemorySource};
 use super::register::{RegisterCounts, RegisterReport, RegistersReport};
 use super::replica::RevokedName;
 use super::view::{LayoutReport, NameReport, ViewReport};
+use crate::twins::twins;
 use crate::wire;
 
 /// A request from an operator or a client about the server or the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum AdminRequest {
     /// The ring, and the default quorums.
     Ring,
@@ -72,8 +73,6 @@ pub enum AdminRequest {
     },
     /// The server's registers by database.
     RegisterCounts,
-    /// A request about the view, from a client that knows datacenters.
-    Aware(AboutView),
     /// How far the other datacenters may be behind this server.
     Lag,
     /// The server's slowest commands and busiest keys.
@@ -84,14 +83,14 @@ pub enum AdminRequest {
     Memory,
     /// How far the bundle of this database has to shrink to fit the server's eviction budget.
     EvictionGoal(u8),
-    /// What still depends on the old numbering at this server. Needs protocol 19.
+    /// Always refused. A client of protocol 19 asks this before it changes the numbering.
     OldNumbers,
-    /// Give the Redis databases 0 to 15 another meaning. Needs protocol 19.
+    /// Open or close the Redis databases 0 to 15. Needs protocol 20.
     Renumber {
         /// The epoch that the operator has seen.
         epoch: u64,
         /// The numbering from now on.
-        numbering: Numbering,
+        numbering: StatedNumbering,
     },
     /// The names of the revoked clients. Needs protocol 20.
     Revoked,
@@ -109,42 +108,40 @@ pub struct RevokedReport {
     pub names: Vec<RevokedName>,
 }
 
-/// What one server does with the Redis databases 0 to 15 of the old numbering.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OldNumbers {
-    /// The numbering that its Redis front end follows. Undecided if it has none.
-    pub followed: Numbering,
-    /// A Redis client uses one of them, or did so in the last minute.
-    pub are_used: bool,
-    /// Its `evict_from` names one of them.
-    pub are_caches: bool,
+/// A [`Numbering`](dkvs_core::numbering::Numbering) in a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StatedNumbering {
+    /// The servers have not met.
+    Undecided,
+    /// The databases 0 to 15 are bundles.
+    Bundles,
+    /// They have quorum keys and registers, with this mode of database 0. Only programs of protocol 19 state that.
+    Old(u8),
+    /// They are closed.
+    Closed,
 }
 
-/// The requests about the view, as a client that knows datacenters sends them. A cluster with datacenters refuses their
-/// plain forms with [`NEEDS_DATACENTERS`], because an older client would drop the zones that it cannot read, and submit
-/// a layout without datacenters.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AboutView {
-    /// [`AdminRequest::Ring`], answered with [`AdminAnswer::ScopedRing`].
+twins! {
+    AdminRequest,
+    reads {
+        11 request, AboutView => request.into(),
+    }
+    writes {
+        Self::Ring => (11_u32, AboutView::Ring),
+        Self::Cluster => (11_u32, AboutView::Cluster),
+        Self::Change(change) => (11_u32, AboutView::Change(change.clone())),
+        Self::Recover { epoch, lost } => (11_u32, AboutView::Recover(*epoch, lost.clone())),
+    }
+}
+
+/// The form of the requests about the view that a server of protocol 19 demands in a cluster with datacenters.
+#[derive(Serialize, Deserialize)]
+enum AboutView {
     Ring,
-    /// The same as [`AdminRequest::Cluster`].
     Cluster,
-    /// The same as [`AdminRequest::Change`].
     Change(Change),
-    /// The same as [`AdminRequest::Recover`].
-    Recover {
-        /// The epoch that the operator has seen.
-        epoch: u64,
-        /// The servers that will not return.
-        #[serde(with = "wire::list")]
-        lost: Vec<NameReport>,
-    },
+    Recover(u64, #[serde(with = "wire::list")] Vec<NameReport>),
 }
-
-/// The text of the [`Refusal::Invalid`] for a client that may not know datacenters. A client that does know them
-/// repeats its request as [`AdminRequest::Aware`].
-pub const NEEDS_DATACENTERS: &str =
-    "the cluster has datacenters, which this client does not know: install a client of the servers' release";
 
 impl From<AboutView> for AdminRequest {
     fn from(request: AboutView) -> Self {
@@ -152,44 +149,13 @@ impl From<AboutView> for AdminRequest {
             AboutView::Ring => Self::Ring,
             AboutView::Cluster => Self::Cluster,
             AboutView::Change(change) => Self::Change(change),
-            AboutView::Recover { epoch, lost } => Self::Recover { epoch, lost },
+            AboutView::Recover(epoch, lost) => Self::Recover { epoch, lost },
         }
     }
 }
 
 impl AdminRequest {
-    /// Converts the request to the form that a client which knows datacenters sends.
-    #[must_use]
-    pub fn aware(self) -> Self {
-        match self {
-            Self::Ring => Self::Aware(AboutView::Ring),
-            Self::Cluster => Self::Aware(AboutView::Cluster),
-            Self::Change(change) => Self::Aware(AboutView::Change(change)),
-            Self::Recover { epoch, lost } => Self::Aware(AboutView::Recover { epoch, lost }),
-            Self::Status
-            | Self::Scan { .. }
-            | Self::Explain { .. }
-            | Self::Registers
-            | Self::ExplainRegister { .. }
-            | Self::RecoverRegisters { .. }
-            | Self::RegisterCounts
-            | Self::Aware(_)
-            | Self::Lag
-            | Self::Activity
-            | Self::DiskCapacity
-            | Self::Memory
-            | Self::EvictionGoal(_)
-            | Self::OldNumbers
-            | Self::Revoked
-            | Self::Revoke(_)
-            | Self::Renumber { .. } => self,
-        }
-    }
-
     /// The request for a server's health, which it answers on any ring.
-    ///
-    /// The request reuses `Explain` because older releases silently drop an unknown variant, and the caller would time
-    /// out. They refuse the empty key at once.
     #[must_use]
     pub fn health(ring: RingId) -> Self {
         Self::Explain { ring, key: Bytes::new() }
@@ -198,9 +164,8 @@ impl AdminRequest {
 
 /// A server's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum AdminAnswer {
-    /// The ring.
-    Ring(RingReport),
     /// The server's state.
     Status(Box<StatusReport>),
     /// A page of the server's entries.
@@ -232,7 +197,7 @@ pub enum AdminAnswer {
     /// The number of the server's registers in each database.
     RegisterCounts(RegisterCounts),
     /// The ring, and the defaults for datacenters.
-    ScopedRing(RingReport, ScopedDefaults),
+    Ring(RingReport, ScopedDefaults),
     /// For each other datacenter, how far it may be behind.
     Lag(#[serde(with = "wire::list")] Vec<LagReport>),
     /// The server's slowest commands and busiest keys.
@@ -244,10 +209,14 @@ pub enum AdminAnswer {
     Memory(Option<MemoryReport>),
     /// The server's eviction goal for a bundle; `None` if no key of the bundle has to be evicted.
     EvictionGoal(Option<EvictionGoal>),
-    /// What still depends on the old numbering at the server.
-    OldNumbers(OldNumbers),
     /// The clients that the server refuses.
     Revoked(RevokedReport),
+}
+
+twins! {
+    AdminAnswer,
+    retired 0,
+    reads {}
 }
 
 /// A server's defaults for requests that choose no scope or quorum.

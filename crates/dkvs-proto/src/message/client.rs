@@ -16,28 +16,32 @@ pub use super::list::{List, Listed, ListedKey};
 use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
 use super::register::{Effect, Held, Outcome, Propose, ReadRegisters};
-use super::run::{OwnRun, ReadRun, RunOutcome, WriteRun};
+use super::run::{OwnRun, ReadRun, RunNames, RunOutcome, WriteRun};
 pub use super::value::{Found, OwnCopy, PutBody, Token};
 use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
 use crate::page::Page;
+use crate::twins::twins;
 use crate::wire;
 
-/// Stands for the namespace 0 in [`ClientRequest::ListRegisters`] from protocol 19 on. A cluster with the new numbering
-/// refuses a plain 0: each backup by an earlier client begins with that listing, and would omit the databases 0 to 15.
-pub const NAMESPACE_0: u8 = 116;
+/// The namespace that a listing of a client before 0.6.0 has in place of 0. Servers refuse it, because each backup by
+/// such a client begins with that listing, and would omit the databases 0 to 15. On the wire the two are swapped.
+pub const OUTDATED_NAMESPACE: u8 = 116;
+
+fn swapped(namespace: u8) -> u8 {
+    match namespace {
+        0 => OUTDATED_NAMESPACE,
+        OUTDATED_NAMESPACE => 0,
+        other => other,
+    }
+}
 
 /// A client's operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum ClientRequest {
-    /// Write a value or a deletion. Not idempotent: executed at most once for each session and request id.
-    Put(Put),
-    /// Read the value.
-    Get(Get),
     /// Read one owner's copy, without asking others.
     Read(Read),
-    /// List the quorum keys, other than items, that one owner holds.
-    List(List),
     /// Batch read of one owner's copies.
     ReadMany(ReadMany),
     /// Read one owner's states of registers.
@@ -45,19 +49,13 @@ pub enum ClientRequest {
     /// Have an owner propose commands on registers. Executed at most once if the request has a change that is sent for
     /// the first time.
     Propose(Propose),
-    /// List the registers that one owner holds. The cursors are names.
-    ListRegisters {
-        /// The range.
-        list: List,
-        /// The namespace, or [`NAMESPACE_0`].
-        db: u8,
-    },
     /// A request for the server's Redis front end.
     FrontEnd(FrontEndAsk),
-    /// A put on a ring with datacenters. Its N and W are 0 unless the caller has chosen them.
-    ScopedPut(Put, Scoped),
-    /// A get on a ring with datacenters. Its N and R are 0 unless the caller has chosen them.
-    ScopedGet(Get, Scoped),
+    /// Write a value or a deletion. Not idempotent: executed at most once for each session and request id. On a ring
+    /// with datacenters, N and W are 0 unless the caller has chosen them.
+    Put(Put, Scoped),
+    /// Read the value. On a ring with datacenters, N and R are 0 unless the caller has chosen them.
+    Get(Get, Scoped),
     /// Wait until one owner's copies of some keys change.
     Watch(Watch),
     /// Ask any server whether it would accept a context.
@@ -70,12 +68,8 @@ pub enum ClientRequest {
     },
     /// Read one owner's copies of a range of items.
     ReadRange(ReadRange),
-    /// List the names of the items that one owner holds.
-    ListItems(List),
     /// Read pages of a large collection.
     ReadPages(ReadPages),
-    /// Upload pages of a large collection.
-    WritePages(WritePages),
     /// List the server's largest collections.
     LargestCollections,
     /// Change a counter or a collection that merges. Executed at most once.
@@ -85,32 +79,31 @@ pub enum ClientRequest {
     OutcomesSoFar(OpId),
     /// Ask one owner which keys have changed.
     Barrier(Barrier),
-    /// Like `WritePages`, for a long step. The step's effect on disk usage decides whether a nearly full disk accepts
-    /// the pages.
-    WritePagesFor(WritePages, Effect),
+    /// Upload pages of a large collection. Their effect on disk usage decides whether a nearly full disk accepts them.
+    WritePages(WritePages, Effect),
     /// Read one owner's copies of a range of partitions, or the XOR of their digests.
     ReadRun(ReadRun),
     /// Write many keys.
     WriteRun(WriteRun),
+    /// List the names that one owner holds.
+    #[serde(skip)]
+    List(List, RunNames),
 }
 
-impl ClientRequest {
-    /// A put, in its scope if it has one.
-    #[must_use]
-    pub fn put(put: Put, scoped: Option<Scoped>) -> Self {
-        match scoped {
-            Some(scoped) => Self::ScopedPut(put, scoped),
-            None => Self::Put(put),
-        }
+twins! {
+    ClientRequest,
+    reads {
+        0 put, Put => Self::Put(put, Scoped::default()),
+        1 get, Get => Self::Get(get, Scoped::default()),
+        3 list, List => Self::List(list, RunNames::Keys),
+        7 (list, db), (List, u8) => Self::List(list, RunNames::Registers(swapped(db))),
+        14 list, List => Self::List(list, RunNames::Items),
+        16 write, WritePages => Self::WritePages(write, Effect::Put),
     }
-
-    /// A get, in its scope if it has one.
-    #[must_use]
-    pub fn get(get: Get, scoped: Option<Scoped>) -> Self {
-        match scoped {
-            Some(scoped) => Self::ScopedGet(get, scoped),
-            None => Self::Get(get),
-        }
+    writes {
+        Self::List(list, RunNames::Keys) => (3_u32, list),
+        Self::List(list, RunNames::Registers(db)) => (7_u32, list, swapped(*db)),
+        Self::List(list, RunNames::Items) => (14_u32, list),
     }
 }
 

@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::activity::FrontEndActivity;
 use super::channels::{ChannelAsk, Standing};
+use crate::twins::twins;
 use crate::wire;
 
 /// A request to the front end of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum FrontEndAsk {
     /// Asks for the address at which clients reach the front end.
     Address,
@@ -36,11 +38,9 @@ pub enum FrontEndAsk {
     LongSteps,
     /// Ends the script with this [id](LongStepReport::id), unless its commit has begun.
     KillScript(u64),
-    /// Only servers of protocol 18 send this. It is answered and ignored.
-    Abandoned(#[serde(with = "wire::list")] Vec<AbandonedWrite>),
-    /// Tells where writes wait whose clients have timed out at the caller. Needs protocol 19.
+    /// Tells where writes wait whose clients have timed out at the caller.
     HeldUp(HeldUpNotice),
-    /// Runs transactions in a bundle. Executed at most once. Needs protocol 19.
+    /// Runs transactions in a bundle. Executed at most once.
     Forward(Box<ForwardedBatch>),
     /// A request about pub/sub. Needs protocol 20.
     Channels(ChannelAsk),
@@ -51,6 +51,12 @@ pub enum FrontEndAsk {
         /// What the caller wants.
         ask: ScriptsAsk,
     },
+}
+
+twins! {
+    FrontEndAsk,
+    retired 10,
+    reads {}
 }
 
 impl FrontEndAsk {
@@ -223,28 +229,6 @@ pub struct HeldUpDatabase {
     pub db: u8,
     /// The time since the first of them has left, in milliseconds.
     pub age_ms: u64,
-}
-
-/// An entry of [`FrontEndAsk::Abandoned`]: news of a write whose client has timed out, called the *original*.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AbandonedWrite {
-    /// A hash of the write's database and arguments, and of those of the writes that were sent with it.
-    pub fingerprint: u64,
-    /// What has happened.
-    pub event: AbandonedEvent,
-}
-
-/// What happens to an abandoned write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AbandonedEvent {
-    /// The client has timed out, on the original or on a resend.
-    TimedOut,
-    /// The original is still waiting to run.
-    Waits,
-    /// The original has run.
-    Done,
-    /// The original has failed because of an outage.
-    Failed,
 }
 
 /// A pub/sub message.

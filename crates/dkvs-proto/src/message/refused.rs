@@ -22,9 +22,8 @@ pub enum RefusalReason {
     Unsupported,
 }
 
-/// The cure for a command that only a bundle runs. It is right in both numberings.
-pub const USE_BUNDLE: &str = "use a database from 0 to 31, or from 16 to 31 in an upgraded cluster that 'dkvs-client \
-                              cluster renumber' has not changed yet";
+/// The cure for a command that only a bundle runs.
+pub const USE_BUNDLE: &str = "use a database from 0 to 31";
 
 impl RefusalReason {
     const ALL: [Self; 5] =

@@ -15,6 +15,7 @@ use super::repair::{Compare, RepairAnswer};
 use super::view::{Standing, ViewReport, VoteAnswer};
 use super::{Durability, Refusal};
 use crate::page::Page;
+use crate::twins::twins;
 use crate::wire;
 
 /// A request of one server of the ring to another.
@@ -32,20 +33,8 @@ pub struct ReplicaRequest {
 
 /// A request to another server. Records travel in their stored format, [`crate::record`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Ask {
-    /// Merge this record and make it durable.
-    Merge {
-        /// The key.
-        #[serde(with = "wire::bytes")]
-        key: Bytes,
-        /// The sender's whole record.
-        #[serde(with = "wire::bytes")]
-        record: Bytes,
-        /// The minimum durability before the acknowledgement.
-        durability: Durability,
-        /// Why the record is sent, which decides whether a nearly full disk refuses it.
-        cause: Cause,
-    },
     /// Conditional fetch: answered with `Same` if the digests match, or else with the record.
     Fetch {
         /// The key.
@@ -90,16 +79,6 @@ pub enum Ask {
         #[serde(with = "wire::list")]
         keys: Vec<ReapKey>,
     },
-    /// A batch of `Merge`s.
-    MergeMany {
-        /// The records.
-        #[serde(with = "wire::list")]
-        entries: Vec<Entry>,
-        /// The minimum durability before the acknowledgement.
-        durability: Durability,
-        /// Why the records are sent, which decides whether a nearly full disk refuses them.
-        cause: Cause,
-    },
     /// Batch fetch. If the records are large, the answer covers only a prefix of the keys.
     FetchMany(#[serde(with = "wire::keys")] Vec<Bytes>),
     /// Asks for the receiver's view. Servers on another ring answer it too.
@@ -125,18 +104,6 @@ pub enum Ask {
     Counts(#[serde(with = "wire::list")] Vec<(DiskId, u64)>),
     /// Rollback detection: return the counter known for this disk. A starting server answers it before it serves.
     CountOf(DiskId),
-    /// Like `MergeMany`, but for keys with more copies than the cluster's N.
-    MergeExtra {
-        /// The records.
-        #[serde(with = "wire::list")]
-        entries: Vec<Entry>,
-        /// The minimum durability before the acknowledgement.
-        durability: Durability,
-        /// Why the records are sent, which decides whether a nearly full disk refuses them.
-        cause: Cause,
-        /// The keys' N, to be stored with each record.
-        copies: u16,
-    },
     /// A request about registers.
     Register(RegisterAsk),
     /// The servers that the sender does not see as up. The receiver pings those about which it disagrees.
@@ -157,8 +124,8 @@ pub enum Ask {
     /// Asks how long ago the receiver was last *catching up*: receiving missed writes by hints or anti-entropy.
     /// Anti-entropy between datacenters waits for that to end.
     Quiet,
-    /// Like `MergeExtra`, but for records with their digests.
-    MergeDigested {
+    /// Merge these records, and make them durable.
+    Merge {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<DigestedEntry>,
@@ -169,8 +136,7 @@ pub enum Ask {
         /// The keys' N if that exceeds the cluster's; otherwise 0.
         copies: u16,
     },
-    /// The quorum read before edits: return the digests of these keys' newest records, committed or not. Needs protocol
-    /// 10.
+    /// The quorum read before edits: return the digests of these keys' newest records, committed or not.
     Digests(#[serde(with = "wire::keys")] Vec<Bytes>),
     /// Anti-entropy: merge this sorted run. Its records are in storage order, and mostly new to the receiver.
     MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
@@ -192,12 +158,34 @@ pub enum Ask {
         /// Why the records are sent, which decides whether a nearly full disk refuses them.
         cause: Cause,
     },
-    /// Offers the sender's revoked names, and asks for the receiver's. Servers on another ring answer it too. Needs
-    /// protocol 19.
+    /// Offers the sender's revoked names, and asks for the receiver's. Servers on another ring answer it too.
     Revoked(Revoked),
 }
 
+twins! {
+    Ask,
+    reads {
+        0 (entry, durability, cause), (Entry, _, _) => Self::merge(vec![entry], durability, cause, 0),
+        7 (Entries(entries), durability, cause), _ => Self::merge(entries, durability, cause, 0),
+        15 (Entries(entries), durability, cause, copies), _ => Self::merge(entries, durability, cause, copies),
+    }
+}
+
+#[derive(Deserialize)]
+struct Entries(#[serde(with = "wire::list")] Vec<Entry>);
+
 impl Ask {
+    /// A merge of records whose digests the sender does not have at hand.
+    #[must_use]
+    pub fn merge(entries: Vec<Entry>, durability: Durability, cause: Cause, copies: u16) -> Self {
+        Self::Merge {
+            entries: entries.into_iter().map(DigestedEntry::from).collect(),
+            durability,
+            cause,
+            copies,
+        }
+    }
+
     /// Whether a server on another ring answers this request too. That is how a server with a stale view catches up.
     #[must_use]
     pub fn is_for_any_ring(&self) -> bool {
@@ -255,12 +243,6 @@ pub struct DigestedEntry {
 impl From<Entry> for DigestedEntry {
     fn from(Entry { key, record }: Entry) -> Self {
         Self { key, record, digest: None }
-    }
-}
-
-impl From<DigestedEntry> for Entry {
-    fn from(DigestedEntry { key, record, .. }: DigestedEntry) -> Self {
-        Self { key, record }
     }
 }
 

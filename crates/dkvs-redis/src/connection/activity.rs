@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering;
 use dkvs_metrics::Outcome;
 use dkvs_metrics::busy_keys::KeyUse;
 use dkvs_proto::message::activity::{KeySpace, SlowCommand};
@@ -83,9 +84,7 @@ impl Connection {
         front_end.command_stats.count_lookups(key_lookups(spec, arguments, answer));
         // Servers see only the commits of a bundle, so its commands are added to the metrics of this front end's own
         // server.
-        if self
-            .cached_keyspace(self.session.caller.db)
-            .is_some_and(|keyspace| !keyspace.owners_run_commands())
+        if numbering::keyspace(self.session.caller.db).is_some_and(|keyspace| !keyspace.owners_run_commands())
             && let Some(requests) = front_end.config.inbox.server_requests()
         {
             requests.count_untimed(operation, outcome, 1);
@@ -169,7 +168,7 @@ impl Connection {
             command,
             name: spec.name,
             first_key: keys_of(spec, arguments).next().map(|key| words::shortened(key)),
-            bundle: front_end.databases.keyspace(db).and_then(Keyspace::shared_register).map(|it| it.db),
+            bundle: numbering::keyspace(db).and_then(Keyspace::shared_register).map(|it| it.db),
             end: Instant::now(),
             blame: Blame::Unknown,
         }))

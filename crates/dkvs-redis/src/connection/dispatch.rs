@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::Support;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
-use dkvs_core::numbering::{LOW_NUMBERS, Numbering};
+use dkvs_core::numbering::Numbering;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
@@ -161,52 +161,24 @@ impl Connection {
 
     /// The keys of database `db`.
     pub(super) async fn keyspace(&mut self, db: u8) -> Result<Keyspace, Failure> {
-        let keyspace = if let Some(keyspace) = self.known_keyspace(db) {
-            keyspace
-        } else {
-            let numbering = match self.numbering.take() {
-                Some(failed) => failed,
-                None => Box::pin(self.session.front_end().databases.await_numbering()).await,
-            };
-            keyspace_in(self.numbering.insert(numbering).clone()?, db)?
-        };
-        // The numbering may have changed since a queued command was admitted.
-        if let Some(allowed) = self.session.caller.allowed() {
-            allowed.check_keys(keyspace)?;
+        if let Some(keyspace) = self.known_keyspace(db) {
+            return Ok(keyspace);
         }
-        Ok(keyspace)
+        let numbering = match self.numbering.take() {
+            Some(known) => known,
+            None => Box::pin(self.session.front_end().databases.await_numbering()).await,
+        };
+        keyspace_in(self.numbering.insert(numbering).clone()?, db)
     }
 
     /// Like [`Self::keyspace`], but `None` if that would wait or fail.
     pub(super) fn known_keyspace(&mut self, db: u8) -> Option<Keyspace> {
-        self.begin_use(db);
-        if self.numbering.is_none() && LOW_NUMBERS.contains(&db) {
-            let front_end = self.session.front_end();
-            let numbering = Some(front_end.databases.numbering()).filter(|it| *it != Numbering::Undecided)?;
-            self.numbering = Some(Ok(numbering));
+        if self.numbering.is_none() && self.session.front_end().databases.numbering() == Numbering::Bundles {
+            self.numbering = Some(Ok(Numbering::Bundles));
         }
-        self.cached_keyspace(db)
-    }
-
-    /// Records the use of a database from 0 to 15. It ignores the numbering, which may be unknown yet, or change later.
-    fn begin_use(&mut self, db: u8) {
-        if self.old_use.is_none() && LOW_NUMBERS.contains(&db) {
-            self.old_use = Some(self.session.front_end().config.metrics.old_use.begin());
-        }
-    }
-
-    /// Ends that use once neither the selected database nor a queued command can have such a number.
-    pub(super) fn end_use_if_left(&mut self) {
-        if self.queue.is_none() && !LOW_NUMBERS.contains(&self.session.caller.db) {
-            self.old_use = None;
-        }
-    }
-
-    /// The keys of database `db`, as far as the present requests have needed them.
-    pub(super) fn cached_keyspace(&self, db: u8) -> Option<Keyspace> {
         let numbering =
             if let Some(Ok(numbering)) = self.numbering { numbering } else { Numbering::Undecided };
-        numbering.keyspace(db)
+        numbering.served(db)
     }
 
     /// The keys that a command works on while `db` is selected.
@@ -239,9 +211,6 @@ impl Connection {
                 } else {
                     run(&mut self.session, &arguments)
                 };
-                if spec.name == "select" && answer.is_ok() {
-                    self.begin_use(self.session.caller.db);
-                }
                 self.show(spec, &arguments, answer.as_ref().err());
                 self.log_if_slow(spec, &arguments, begun.elapsed());
                 self.answer_to(spec.name, answer).await

@@ -92,8 +92,6 @@ pub(crate) struct Connection {
     queue: Option<Queue>,
     /// The numbering, cached so that requests that arrive together see the same, and wait for it only once.
     numbering: Option<Result<Numbering, Failure>>,
-    /// Set while the client is in a database from 0 to 15 that it has selected or used. That holds up a renumbering.
-    old_use: Option<Arc<()>>,
     under_way: VecDeque<UnderWay>,
     stopwatch: Stopwatch,
     sampler: Sampler,
@@ -145,7 +143,6 @@ impl Connection {
             stop,
             queue: None,
             numbering: None,
-            old_use: None,
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
             has_sent_much: false,
@@ -221,7 +218,6 @@ impl Connection {
                 Err(error) => return Err(End::Protocol(error)),
             }
             has_run = true;
-            self.end_use_if_left();
             if self.session.is_ending {
                 return Err(End::Asked);
             }

@@ -1,17 +1,15 @@
-//! Follows the cluster's [numbering](dkvs_core::numbering), which maps the number of a database to its keyspace.
+//! Follows the cluster's view, whose [numbering](dkvs_core::numbering) says whether it serves the databases 0 to 15.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dkvs::Client;
 use dkvs_commands::integer;
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::{Db0, LOW_NUMBERS, Numbering, is_database};
+use dkvs_core::numbering::{self, Numbering, is_database};
 use dkvs_transaction::failure::{Failure, FailureKind};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::config::Config;
 use crate::requests::refresh;
 
 /// How often the front end fetches the view.
@@ -33,10 +31,6 @@ const UNDECIDED: Failure = Failure::of(
 /// Follows the numbering.
 pub(crate) struct Databases {
     cluster: Client,
-    /// The numbering until the servers have met.
-    before_meeting: Numbering,
-    /// Set after the first attempt to fetch the view. Before it, the client may know only a list of servers.
-    has_asked: AtomicBool,
     /// Wakes [`Databases::follow`] early.
     is_awaited: Notify,
 }
@@ -54,74 +48,65 @@ pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
     u8::try_from(number).ok().filter(|db| is_database(*db)).ok_or(OUT_OF_RANGE)
 }
 
-/// The keys of database `db`, in a numbering that [`Databases::await_numbering`] has returned for it.
+/// The keys of database `db`, unless it is closed in a numbering that [`Databases::await_numbering`] has returned.
 pub(crate) fn keyspace_in(numbering: Numbering, db: u8) -> Result<Keyspace, Failure> {
-    numbering.keyspace(db).ok_or(OUT_OF_RANGE)
+    let keyspace = numbering::keyspace(db).ok_or(OUT_OF_RANGE)?;
+    numbering.check(keyspace).map_err(Failure::other)?;
+    Ok(keyspace)
 }
 
 impl Databases {
-    pub(crate) fn new(cluster: Client, config: &Config) -> Self {
-        // With one such server, the meeting can have no other result.
-        let is_certain = config.numbering == Numbering::Old(Db0::Quorum);
-        let before_meeting = if is_certain { config.numbering } else { Numbering::Undecided };
-        let (has_asked, is_awaited) = Default::default();
-        Self { cluster, before_meeting, has_asked, is_awaited }
+    pub(crate) fn new(cluster: Client) -> Self {
+        Self { cluster, is_awaited: Notify::new() }
     }
 
     /// Keeps the client's view fresh, and calls `refreshed` each time. It never returns.
-    pub(crate) async fn follow(&self, config: &Config, refreshed: impl Fn()) {
+    pub(crate) async fn follow(&self, are_servers_ready: impl Fn() -> bool, refreshed: impl Fn()) {
+        // A server of this process may have an old view if it has just started or is not ready. Otherwise it is asked
+        // first.
+        let mut is_current = false;
         loop {
-            // A server of this process may have an old view if it has just started or is not ready. Otherwise it is
-            // asked first.
-            let is_current = self.has_asked.load(Ordering::Relaxed) && config.inbox.are_all_ready();
             refresh(&self.cluster, is_current).await;
             refreshed();
-            self.has_asked.store(true, Ordering::Relaxed);
-            config.metrics.old_use.follow(self.numbering());
             let earliest = Instant::now() + POLL_INTERVAL;
             let _ = timeout(REFRESH_INTERVAL, self.is_awaited.notified()).await;
             sleep_until(earliest).await;
+            is_current = are_servers_ready();
         }
     }
 
     /// The numbering, as far as the front end knows it now.
     pub(crate) fn numbering(&self) -> Numbering {
-        if self.has_asked.load(Ordering::Relaxed) { self.likely_numbering() } else { Numbering::Undecided }
-    }
-
-    /// The numbering for reports. Just after the start, it may come from an outdated view.
-    pub(crate) fn likely_numbering(&self) -> Numbering {
-        match self.cluster.numbering() {
-            Numbering::Undecided => self.before_meeting,
-            decided @ (Numbering::Bundles | Numbering::Old(_)) => decided,
-        }
+        self.cluster.numbering()
     }
 
     /// The keys of a database, if the front end can serve it now.
     pub(crate) fn keyspace(&self, db: u8) -> Option<Keyspace> {
-        Numbering::Undecided.keyspace(db).or_else(|| self.numbering().keyspace(db))
+        Numbering::Undecided.served(db).or_else(|| self.numbering().served(db))
     }
 
-    /// Like [`Databases::keyspace`], but waits briefly for a numbering that is about to be decided.
+    /// Like [`Databases::keyspace`], but waits briefly for a database that is about to open.
     pub(crate) async fn await_keyspace(&self, db: u8) -> Result<Keyspace, Failure> {
-        let numbering =
-            if LOW_NUMBERS.contains(&db) { self.await_numbering().await? } else { self.numbering() };
-        keyspace_in(numbering, db)
+        match self.keyspace(db) {
+            Some(keyspace) => Ok(keyspace),
+            None => keyspace_in(self.await_numbering().await?, db),
+        }
     }
 
     /// Waits briefly until the numbering is decided.
     pub(crate) async fn await_numbering(&self) -> Result<Numbering, Failure> {
+        // A program may start right after `cluster renumber`.
+        if self.numbering() == Numbering::Closed {
+            refresh(&self.cluster, false).await;
+        }
         let asked = Instant::now();
-        loop {
-            let numbering = self.numbering();
-            if numbering != Numbering::Undecided {
-                return Ok(numbering);
-            }
+        while self.numbering() == Numbering::Undecided {
             if asked.elapsed() >= MEETING_MAX {
                 return Err(UNDECIDED);
             }
             self.is_awaited.notify_one();
             sleep(POLL_INTERVAL).await;
         }
+        Ok(self.numbering())
     }
 }

@@ -4,7 +4,6 @@
 pub(crate) mod atomic;
 pub(crate) mod blocked;
 pub(crate) mod databases;
-pub(crate) mod old_use;
 pub(crate) mod pops;
 pub(crate) mod quorum;
 pub(crate) mod stream_reads;

@@ -127,7 +127,6 @@ impl Inbox {
             FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(front_end.activity())),
             FrontEndAsk::LongSteps => FrontEndAnswer::LongSteps(long_steps.reports()),
             FrontEndAsk::KillScript(id) => FrontEndAnswer::Killed(long_steps.kill(id)),
-            FrontEndAsk::Abandoned(_) => FrontEndAnswer::Counts(Vec::new()),
             FrontEndAsk::HeldUp(notice) => {
                 peers.held_up.learn(&notice);
                 FrontEndAnswer::Counts(Vec::new())

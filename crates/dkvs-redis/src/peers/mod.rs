@@ -27,7 +27,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use dkvs::{Client, Ring, ServerName};
-use dkvs_core::membership::features::HELD_UP_PROTOCOL;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::channels::{ChannelAsk, Post, Standing};
@@ -375,11 +374,9 @@ impl Peers {
     pub(crate) async fn announce_held_up(self: Arc<Self>) {
         loop {
             let notice = FrontEndAsk::HeldUp(self.held_up.next_notice().await);
-            if self.cluster.ring().features().speaks(HELD_UP_PROTOCOL) {
-                // A frozen server must not delay the next notice to the others.
-                let peers = self.clone();
-                tokio::spawn(async move { peers.ask_each(&notice).await });
-            }
+            // A frozen server must not delay the next notice to the others.
+            let peers = self.clone();
+            tokio::spawn(async move { peers.ask_each(&notice).await });
             sleep(NOTICE_PAUSE).await;
         }
     }

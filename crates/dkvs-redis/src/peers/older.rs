@@ -5,7 +5,7 @@
 //! front end ignores. So a team's clients hear each other at the upgraded servers, and nobody hears them at the others.
 
 use bytes::Bytes;
-use dkvs_core::membership::features::{CHANNEL_SCOPES_PROTOCOL, Features, GAPS_PROTOCOL};
+use dkvs_core::membership::features::{CHANNEL_SCOPES_PROTOCOL, Features};
 use dkvs_proto::codec;
 use dkvs_proto::message::channels::{ChannelAsk, Gap, Post, Team};
 use dkvs_proto::message::front_end::{FrontEndAsk, Published, Topic, TopicKind};
@@ -17,7 +17,7 @@ pub(super) fn in_protocol(features: Features, ask: ChannelAsk) -> FrontEndAsk {
     if features.speaks(CHANNEL_SCOPES_PROTOCOL) {
         return FrontEndAsk::Channels(ask);
     }
-    let old_messages = |posts: Vec<Post>| posts.into_iter().map(|post| old_message(features, post)).collect();
+    let old_messages = |posts: Vec<Post>| posts.into_iter().map(old_message).collect();
     match ask {
         ChannelAsk::Deliver(posts) => FrontEndAsk::Publish(old_messages(posts)),
         ChannelAsk::Spread(posts) => FrontEndAsk::Spread(old_messages(posts)),
@@ -41,10 +41,10 @@ pub(super) fn posts(messages: Vec<Published>) -> Vec<Post> {
     messages.into_iter().map(post).collect()
 }
 
-fn old_message(features: Features, post: Post) -> Published {
+fn old_message(post: Post) -> Published {
     match post {
         Post::Message(Team::UNLIMITED, message) => message,
-        Post::Gap(Gap { team: Team::UNLIMITED, channel, age_ms, .. }) if features.speaks(GAPS_PROTOCOL) => {
+        Post::Gap(Gap { team: Team::UNLIMITED, channel, age_ms, .. }) => {
             old_gap(channel.name, age_ms.to_be_bytes())
         }
         Post::Message(..) | Post::Gap(_) => enclose(&ChannelAsk::Deliver(vec![post])),

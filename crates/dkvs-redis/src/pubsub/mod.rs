@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::glob;
-use dkvs_core::numbering::Numbering;
 use dkvs_metrics::Budget;
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::channels::{Gap, Post, Team};
@@ -33,9 +32,8 @@ pub(crate) use self::gap::{Losses, gap_of};
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
 use self::teams::limit_of;
-pub(crate) use self::teams::{event_database, team_of};
+pub(crate) use self::teams::{EVENT_PREFIXES, event_database, team_of};
 use crate::address::Address;
-use crate::keyspace::old_use::EVENT_PREFIXES;
 use crate::lock;
 
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
@@ -75,8 +73,6 @@ pub(crate) struct Subscriptions {
     undelivered: Budget,
     master_name: String,
     version: AtomicU64,
-    /// Tells the cluster's numbering, in which a limit covers the databases of keyspace events.
-    numbering: Box<dyn Fn() -> Numbering + Send + Sync>,
 }
 
 /// The subscriptions of all teams to each name, by the id of their client.
@@ -132,20 +128,9 @@ pub(crate) fn may_be_truncated(topics: &[Topic]) -> bool {
 }
 
 impl Subscriptions {
-    pub(crate) fn new(
-        budget: Budget,
-        master_name: String,
-        numbering: impl Fn() -> Numbering + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn new(budget: Budget, master_name: String) -> Self {
         let undelivered = Budget::new(budget.limit().max(WAITING_LEN_MAX));
-        Self {
-            tables: Mutex::default(),
-            budget,
-            undelivered,
-            master_name,
-            version: AtomicU64::new(0),
-            numbering: Box::new(numbering),
-        }
+        Self { tables: Mutex::default(), budget, undelivered, master_name, version: AtomicU64::new(0) }
     }
 
     /// Rises whenever a topic gets its first subscriber.
@@ -284,7 +269,7 @@ impl Subscriptions {
 
     /// Whether the team `listener` hears what the team `publisher` publishes on this channel.
     fn hears(&self, listener: Team, publisher: Team, channel: &Topic) -> bool {
-        let covers = |db| limit_of(listener).is_some_and(|limit| limit.allows_number(db, (self.numbering)()));
+        let covers = |db| limit_of(listener).is_some_and(|limit| limit.allows_number(db));
         listener == publisher
             || publisher == Team::UNLIMITED && event_database(&channel.name).is_some_and(covers)
     }

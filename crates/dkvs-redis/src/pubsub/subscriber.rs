@@ -14,7 +14,6 @@ use tokio::sync::Notify;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
-use crate::keyspace::old_use::names_low_number;
 use crate::lock;
 use crate::metrics::Metrics;
 
@@ -24,15 +23,7 @@ pub(crate) struct Subscriber {
     waiter_bytes: Budget,
     mailbox: Arc<Mailbox>,
     /// The subscribed names, indexed by [`TopicKind`].
-    names: [BTreeMap<Bytes, Claims>; 3],
-}
-
-/// What a subscription holds until it ends.
-struct Claims {
-    /// Charges its name to `waiter_bytes`.
-    _permit: Permit,
-    /// Holds up a renumbering, which would give its channels other names.
-    _old_use: Option<Arc<()>>,
+    names: [BTreeMap<Bytes, Permit>; 3],
 }
 
 pub(crate) struct Mailbox {
@@ -91,8 +82,7 @@ impl Subscriber {
         // Copy the name, because a slice would pin the whole request buffer.
         let name = Bytes::copy_from_slice(name);
         self.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
-        let old_use = names_low_number(kind, &name).then(|| self.mailbox.metrics.old_use.begin());
-        self.names[kind as usize].insert(name, Claims { _permit: permit, _old_use: old_use });
+        self.names[kind as usize].insert(name, permit);
         self.mailbox.client.about().subscriptions[kind as usize] += 1;
         Ok(())
     }

@@ -8,7 +8,8 @@ use dkvs_auth::DatabaseLimit;
 use dkvs_core::numbering;
 use dkvs_proto::message::channels::Team;
 
-use crate::keyspace::old_use::EVENT_PREFIXES;
+/// The channels of keyspace events begin with one of these, and go on with their database.
+pub(crate) const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
 pub(crate) fn team_of(limit: Option<DatabaseLimit>) -> Team {
     limit.map_or(Team::UNLIMITED, |limit| Team(u64::from_be_bytes(limit.to_bytes())))

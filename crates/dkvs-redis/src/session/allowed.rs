@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dkvs_auth::DatabaseLimit;
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::Numbering;
+use dkvs_proto::message::admin::StatedNumbering;
 use dkvs_proto::message::channels::Team;
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_transaction::failure::{Failure, FailureKind};
@@ -14,17 +14,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::commands::spec::{Execution, Handler, Spec};
 use crate::keyspace::databases;
-use crate::keyspace::old_use::EVENT_PREFIXES;
-use crate::pubsub::{event_database, team_of};
+use crate::pubsub::{EVENT_PREFIXES, event_database, team_of};
 
-/// A credential's limit, in the cluster's current numbering.
+/// A credential's limit.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Allowed {
-    pub(super) limit: DatabaseLimit,
-    pub(super) numbering: Numbering,
+    limit: DatabaseLimit,
+    /// Only a front end of protocol 19 reads this, in a command that is forwarded to it.
+    numbering: StatedNumbering,
 }
 
 impl Allowed {
+    pub(super) fn new(limit: DatabaseLimit) -> Self {
+        Self { limit, numbering: StatedNumbering::Bundles }
+    }
+
     /// Checks a command that arrives while database `db` is selected.
     pub(crate) fn check(self, spec: &Spec, db: u8, arguments: &[Bytes]) -> Result<(), Failure> {
         match spec.run {
@@ -63,15 +67,11 @@ impl Allowed {
     }
 
     pub(crate) fn has_keys(self, keyspace: Keyspace) -> bool {
-        self.limit.allows(keyspace, self.numbering)
+        self.limit.allows(keyspace)
     }
 
     pub(crate) fn check_keys(self, keyspace: Keyspace) -> Result<(), Failure> {
-        if self.has_keys(keyspace) {
-            Ok(())
-        } else {
-            Err(denied(&self.limit.refusal_of(keyspace, self.numbering)))
-        }
+        if self.has_keys(keyspace) { Ok(()) } else { Err(denied(&self.limit.refusal_of(keyspace))) }
     }
 
     pub(crate) fn team(self) -> Team {
@@ -81,7 +81,7 @@ impl Allowed {
     /// Whether the client may use a channel. One that only looks like those of keyspace events is refused too.
     fn has_channel(self, name: &[u8]) -> bool {
         !EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || event_database(name).is_some_and(|db| self.limit.allows_number(db, self.numbering))
+            || event_database(name).is_some_and(|db| self.limit.allows_number(db))
     }
 
     pub(crate) fn check_channels(self, names: &[Bytes]) -> Result<(), Failure> {
@@ -92,7 +92,7 @@ impl Allowed {
     }
 
     fn check_number(self, db: u8) -> Result<(), Failure> {
-        if self.limit.allows_number(db, self.numbering) {
+        if self.limit.allows_number(db) {
             return Ok(());
         }
         Err(denied(&format!(

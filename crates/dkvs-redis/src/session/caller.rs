@@ -7,7 +7,7 @@ use dkvs::{Context, Edited};
 use dkvs_auth::{DatabaseLimit, Role};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering::{self, Numbering};
 use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_proto::message::channels::Team;
 use dkvs_transaction::failure::Failure;
@@ -76,7 +76,7 @@ impl Caller {
 
     /// What the client may reach, if its credential is limited to some databases.
     pub(crate) fn allowed(&self) -> Option<Allowed> {
-        self.limit.map(|limit| Allowed { limit, numbering: self.front_end.databases.numbering() })
+        self.limit.map(Allowed::new)
     }
 
     /// The clients with which it shares channels.
@@ -163,10 +163,7 @@ impl Caller {
 
     /// Whether the selected database is a *cache*: `evict_from` names it, so its values may be evicted.
     pub(crate) fn is_in_cache(&self) -> bool {
-        let numbering = self.front_end.cluster.driver().numbering();
-        numbering
-            .keyspace(self.db)
-            .is_some_and(|keyspace| self.front_end.config.eviction.covers(keyspace, numbering))
+        numbering::keyspace(self.db).is_some_and(|keyspace| self.front_end.config.eviction.covers(keyspace))
     }
 
     /// The register of the selected database, if that is a bundle which the client may see.
@@ -179,9 +176,9 @@ impl Caller {
     }
 
     /// Whether the client may delete all keys of a bundle, or else of any database. An upgrade alone must not make a
-    /// refused flush real, so the old numbering has no exception for bundles.
+    /// refused flush real, so a cluster with closed numbers has no exception for bundles.
     pub(crate) fn flush_right(&self, is_bundle: bool) -> FlushRight {
-        let is_own_cache = is_bundle && self.front_end.databases.likely_numbering() == Numbering::Bundles;
+        let is_own_cache = is_bundle && self.front_end.databases.numbering() == Numbering::Bundles;
         if !is_own_cache && self.role.is_some_and(|role| role < Role::Admin) {
             FlushRight::NeedsAdmin
         } else if self.front_end.config.flush.unwrap_or(is_own_cache) {

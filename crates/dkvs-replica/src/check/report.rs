@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering;
 use dkvs_storage::Keyspace;
 
 /// A check that is under way.
@@ -185,8 +185,7 @@ impl fmt::Display for Finding {
                 write!(f, "part of the list of values that expire cannot be read: {reason}")
             }
             Self::DamagedRegister { name } => {
-                // A check knows no view, but these numbers are right in the old numbering too.
-                let (db, key) = Numbering::Bundles.shown(name);
+                let (db, key) = numbering::shown(name);
                 write!(f, "database {db}, register {}: corrupt", text(&name.slice_ref(key)))
             }
             Self::RegistersUnreadable { keyspace, reason } => {

@@ -33,7 +33,8 @@ const ENTRY_LEN_MAX: usize = 1 << 20;
 
 /// What a listing reports for each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Detail {
+pub enum Detail {
+    /// Only the key's digest.
     Digests,
     /// The key's digest and its content.
     Values,

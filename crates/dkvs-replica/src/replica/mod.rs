@@ -56,7 +56,7 @@ mod read_now;
 
 mod loading;
 
-mod listing_page;
+pub(crate) mod listing_page;
 
 mod listed_names;
 
@@ -99,7 +99,7 @@ use self::hints::{Counted, Hints, Tally};
 use self::keep_up::Credit;
 use self::loading::Loading;
 use self::merkle::saved::SavedLeaves;
-use self::metadata::identity::{self, Identity};
+use self::metadata::identity::Identity;
 use self::metadata::in_use::InUse;
 use self::metadata::totals::{self, Totals};
 use self::quorum_keys::{QuorumKeys, SavedQuorumKeys};
@@ -293,7 +293,6 @@ impl Replica {
         let registers = Registers::open(saved.registers, start, &config, salt, &mut batch);
         let quorum_keys = QuorumKeys::open(saved.quorum_keys, start, &config, salt, &mut batch);
         let identity = Identity::new(random);
-        batch.delete(Keyspace::Meta, Bytes::from_static(identity::STORED_KEY));
         store.commit(batch, Durability::Fsync).await?;
 
         let Totals { keys, tombstones, bytes } = quorum_keys.common.totals;

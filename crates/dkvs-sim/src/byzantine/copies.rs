@@ -29,7 +29,10 @@ impl Byzantine {
         let state = Accepted::new(ballot, &State { value: Some(Value::string("!")), ..State::default() });
         let name = name_of(0, format!("mad-{:x}", round.random).as_bytes());
         let count = VoteCount { disk: DiskId::from_bits(self.random.next_u64()), count: 0 };
-        let votes = vec![Vote { name, phase: Phase::Accept(state.bytes().clone()) }];
+        let votes = vec![Vote {
+            name,
+            phase: Phase::Accept { state: state.bytes().clone(), purpose: None, delta: None },
+        }];
         self.ask(to, self.to_server(to, self.ring, Ask::Register(RegisterAsk::Votes { count, votes }))).await;
     }
 

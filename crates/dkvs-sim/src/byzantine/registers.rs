@@ -42,9 +42,16 @@ impl Byzantine {
         let vote = |name, phase| RegisterAsk::Votes { count, votes: vec![Vote { name, phase }] };
         let ask = match self.random.random_range(0..8) {
             0 => vote(clients, Phase::Prepare { round, known: Some(ballot) }),
-            1 => vote(clients, Phase::Accept(corrupt.into())),
-            2 => vote(clients, Phase::Accept(Accepted::damaged(ballot).bytes().clone())),
-            3 => vote(own, Phase::Accept(state)),
+            1 => vote(clients, Phase::Accept { state: corrupt.into(), purpose: None, delta: None }),
+            2 => vote(
+                clients,
+                Phase::Accept {
+                    state: Accepted::damaged(ballot).bytes().clone(),
+                    purpose: None,
+                    delta: None,
+                },
+            ),
+            3 => vote(own, Phase::Accept { state, purpose: None, delta: None }),
             4 => RegisterAsk::Erase(vec![clients, own]),
             5 => RegisterAsk::Forget([clients, own].map(|name| Tombstone { name, ballot }).into()),
             6 => RegisterAsk::Count(count),

@@ -14,7 +14,6 @@ use anyhow::{Context, Result, ensure};
 use dkvs::{Client, ClientConfig};
 use dkvs_cluster::{Server, ServerConfig};
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, Zone};
 use dkvs_net::EndpointConfig;
@@ -42,7 +41,7 @@ const FRONT_END: u16 = 2;
 
 /// A cluster whose servers are numbered from 0, in the order of their list. Redis keys named `merge:…` merge.
 ///
-/// It has the old numbering: database 0 has quorum keys, and 1 to 15 have registers.
+/// The Redis databases 0 to 15 are closed, so each test has to choose the kind of its keys.
 pub struct Fleet {
     /// Counts the traffic.
     pub network: Arc<Network>,
@@ -130,7 +129,7 @@ impl Fleet {
         let mut config = ServerConfig {
             endpoint: endpoint.clone(),
             is_original: true,
-            numbering: Numbering::Old(Db0::Quorum),
+            has_old_numbers: true,
             front_end: Some(Arc::new(move |ask| inbox.ask(ask))),
             ..ServerConfig::new(
                 ring.clone(),
@@ -142,7 +141,6 @@ impl Fleet {
         };
         (self.tune)(&mut config);
         redis.eviction = config.eviction.clone();
-        redis.numbering = config.numbering;
         let start = if disk.is_some() { Start::Unclean } else { Start::New };
         let (port, disk) = (self.network.port(address(number, SERVER)), Arc::new(disk.unwrap_or_default()));
         let server = Server::start(port, disk.clone(), start, Vec::new(), config).await?;

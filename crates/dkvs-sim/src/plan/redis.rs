@@ -9,7 +9,7 @@ use std::time::Duration;
 use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::LOW_NUMBERS;
+use dkvs_core::numbering::{LOW_NUMBERS, number_of_stored};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -23,10 +23,10 @@ use crate::seed::{self, pick};
 /// The namespace of Redis clients. The library's clients have others.
 pub(crate) const DB: u8 = 2;
 
-/// The bundles that each numbering has. They are stored under their own numbers.
+/// The bundles that are never closed. They are stored under their own numbers.
 const COMMON_BUNDLES: Range<u8> = 16..32;
 
-/// Part of the runs with a bundle in which it is one of the databases 0 to 15, if those are bundles.
+/// Part of the runs with a bundle in which it is one of the databases 0 to 15, if those are open.
 const LOW_BUNDLES: f64 = 0.3;
 
 /// Part of the runs with quorum keys that have Redis clients. All runs with registers alone have them.
@@ -272,7 +272,7 @@ impl RedisPlan {
         let evicts = cache.random_bool(EVICTING_BUNDLES) && redis.keys[0].1 != KeyUse::Lock;
         // The bank alone exceeds the first budget, and a small bundle meets its own limit before the last.
         let bytes_max = *pick(&[1, 2 << 10, 1 << 20], cache);
-        let caches = vec![Cache::Database(plan.numbering.number_of_stored(db))];
+        let caches = vec![Cache::Database(number_of_stored(db))];
         Self {
             fills,
             has_caching_client: seed::random(plan.seed, "caching", 0).random_bool(CACHED_BUNDLES),
@@ -327,7 +327,7 @@ impl RedisPlan {
 fn draw_bundle(plan: &Plan, random: &mut StdRng) -> u8 {
     let common = random.random_range(COMMON_BUNDLES);
     let low = &mut seed::random(plan.seed, "low bundle", 0);
-    match plan.numbering.keyspace(low.random_range(LOW_NUMBERS)) {
+    match plan.numbering.served(low.random_range(LOW_NUMBERS)) {
         Some(Keyspace::Bundle(db)) if low.random_bool(LOW_BUNDLES) => db,
         Some(_) | None => common,
     }

@@ -117,8 +117,7 @@ pub(crate) async fn run(
         let local = SocketAddr::new(shared.ips[host], PORT);
         let end = stop.child_token();
         let eviction = shared.plan.redis.eviction.clone().unwrap_or_default();
-        let config =
-            Config { flush: Some(true), numbering: shared.plan.numbering, eviction, ..Config::default() };
+        let config = Config { flush: Some(true), eviction, ..Config::default() };
         config.inbox.watch(vec![server.metrics()]);
         *inbox.0.lock().expect("nobody panics with the lock") = config.inbox.clone();
         let checking = end.run_until_cancelled(check_absences(shared, host, client.driver().clone(), server));

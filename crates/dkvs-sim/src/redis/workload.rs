@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dkvs_core::numbering::number_of_stored;
 use dkvs_resp::Reply;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -76,7 +77,7 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
         spawn_local(failover::outlast_absence(shared.clone()));
     }
     let cached = shared.plan.redis.bank().filter(|_| index == 0 && shared.plan.redis.has_caching_client);
-    let cached = cached.map(|bundle| shared.plan.numbering.number_of_stored(bundle.db));
+    let cached = cached.map(|bundle| number_of_stored(bundle.db));
     let caching = cached.map(|db| spawn_local(caching::cache_and_listen(shared.clone(), db)));
     let mut has_settled = false;
     while worker.think().await {
@@ -306,7 +307,7 @@ impl Worker {
 
     /// The command that selects the database with this stored number.
     fn select(&self, db: u8) -> Words {
-        words(&format!("SELECT {}", self.shared.plan.numbering.number_of_stored(db)))
+        words(&format!("SELECT {}", number_of_stored(db)))
     }
 
     async fn patiently<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -10,6 +10,7 @@ use dkvs_testkit::network::Link;
 use tokio::io::DuplexStream;
 use tokio::time::sleep;
 
+use crate::fleet::quorum_keys;
 use crate::fleet::{ask, stored_len};
 
 const VALUE_LEN: usize = 1_000;
@@ -19,7 +20,8 @@ const A_WHILE: Duration = Duration::from_secs(10);
 /// Makes caches of the databases 0 and 1.
 async fn restart_with_caches(fleet: &mut Fleet) -> Result<()> {
     fleet.tune = |config| {
-        config.eviction = Eviction { caches: vec![Cache::QuorumKeys, Cache::Database(1)], bytes_max: BUDGET };
+        config.eviction =
+            Eviction { caches: vec![Cache::QuorumKeys, Cache::Database(101)], bytes_max: BUDGET };
     };
     for server in 0..3 {
         let disk = fleet.kill(server).await;
@@ -54,9 +56,9 @@ async fn present(redis: &mut DuplexStream) -> Result<Vec<usize>> {
 
 #[test]
 fn the_values_nearest_to_their_expiry_go_and_no_others_also_while_a_server_is_down() -> Result<()> {
-    for db in [0, 1] {
+    for db in [100, 101] {
         run(3, async |fleet| {
-            fill(&mut select(fleet, 2).await?, 300..350).await?;
+            fill(&mut select(fleet, 102).await?, 300..350).await?;
             fill(&mut select(fleet, db).await?, 0..100).await?;
             restart_with_caches(fleet).await?;
             let mut cache = select(fleet, db).await?;
@@ -70,7 +72,7 @@ fn the_values_nearest_to_their_expiry_go_and_no_others_also_while_a_server_is_do
                 "{db}: {kept:?}"
             );
             assert_eq!(ask(&mut cache, "EXISTS lasting").await?, ":1");
-            assert_eq!(present(&mut select(fleet, 2).await?).await?.len(), 50);
+            assert_eq!(present(&mut select(fleet, 102).await?).await?.len(), 50);
             Ok(())
         })?;
     }
@@ -81,7 +83,7 @@ fn the_values_nearest_to_their_expiry_go_and_no_others_also_while_a_server_is_do
 fn registers_without_a_majority_do_not_hold_up_the_eviction_of_other_keys() -> Result<()> {
     run(3, async |fleet| {
         restart_with_caches(fleet).await?;
-        fill(&mut select(fleet, 1).await?, 0..15).await?;
+        fill(&mut select(fleet, 101).await?, 0..15).await?;
         fleet.kill(1).await;
         fleet.kill(2).await;
         sleep(A_WHILE).await;
@@ -101,7 +103,7 @@ fn redis_clients_hear_the_policy_of_their_database() -> Result<()> {
     run(3, async |fleet| {
         assert!(ask(&mut fleet.connect(0), "CONFIG GET maxmemory-policy").await?.ends_with("noeviction"));
         restart_with_caches(fleet).await?;
-        for (db, policy) in [(0, "volatile-ttl"), (1, "volatile-ttl"), (2, "noeviction")] {
+        for (db, policy) in [(100, "volatile-ttl"), (101, "volatile-ttl"), (102, "noeviction")] {
             let mut redis = select(fleet, db).await?;
             assert!(ask(&mut redis, "CONFIG GET maxmemory-policy").await?.ends_with(policy));
             assert!(ask(&mut redis, "INFO memory").await?.contains(&format!("maxmemory_policy:{policy}")));
@@ -112,7 +114,7 @@ fn redis_clients_hear_the_policy_of_their_database() -> Result<()> {
 
 #[test]
 fn a_value_that_has_just_been_renewed_stays() -> Result<()> {
-    for (db, index) in [(0, Keyspace::Expiries), (1, Keyspace::RegistersDue)] {
+    for (db, index) in [(100, Keyspace::Expiries), (101, Keyspace::RegistersDue)] {
         run(3, async |fleet| {
             restart_with_caches(fleet).await?;
             let mut cache = select(fleet, db).await?;
@@ -138,8 +140,8 @@ fn a_value_that_has_just_been_renewed_stays() -> Result<()> {
 fn eviction_does_not_read_the_expiries_of_other_databases_again() -> Result<()> {
     run(3, async |fleet| {
         restart_with_caches(fleet).await?;
-        fill(&mut select(fleet, 2).await?, 300..350).await?;
-        let mut cache = select(fleet, 1).await?;
+        fill(&mut select(fleet, 102).await?, 300..350).await?;
+        let mut cache = select(fleet, 101).await?;
         fill(&mut cache, 0..30).await?;
         sleep(A_WHILE).await;
 
@@ -163,7 +165,7 @@ fn a_reader_sees_no_deletion_beside_a_value_that_was_rewritten_during_its_evicti
         fleet.divide(|server| server == 0, Link::Cut);
         sleep(A_WHILE).await;
         fleet.client(0).put("page", "new").ttl(1_000 * ttl).w(1).await?;
-        fill(&mut fleet.connect(1), 0..30).await?;
+        fill(&mut quorum_keys(fleet, 1).await?, 0..30).await?;
         sleep(A_WHILE).await;
         assert_eq!(fleet.client(1).get("page").await?.latest(), None);
 
@@ -181,12 +183,12 @@ fn hints_do_not_keep_evicted_values() -> Result<()> {
         restart_with_caches(fleet).await?;
         let disk = fleet.kill(2).await;
         sleep(A_WHILE).await;
-        fill(&mut fleet.connect(0), 0..KEYS).await?;
+        fill(&mut quorum_keys(fleet, 0).await?, 0..KEYS).await?;
         sleep(2 * A_WHILE).await;
         let hinted: usize = (0..2).map(|server| stored_len(fleet, server, Keyspace::Hints)).sum();
         assert!(hinted < KEYS * VALUE_LEN / 2, "{hinted}");
 
-        let kept = present(&mut fleet.connect(0)).await?.len();
+        let kept = present(&mut quorum_keys(fleet, 0).await?).await?.len();
         fleet.start(2, disk).await?;
         sleep(A_WHILE).await;
         assert_eq!(fleet.client(0).status(&name(2)).await?.keys, kept as u64);

@@ -110,12 +110,19 @@ fn an_older_copy_does_not_vote_while_those_who_know_its_counter_are_away() -> Re
     })
 }
 
+/// A Redis client of a server, in the database of the quorum keys.
+pub(crate) async fn quorum_keys(fleet: &Fleet, server: u16) -> Result<DuplexStream> {
+    let mut redis = fleet.connect(server);
+    assert_eq!(ask(&mut redis, "SELECT 100").await?, "+OK");
+    Ok(redis)
+}
+
 #[test]
 fn a_command_that_waits_for_its_key_holds_up_no_other_key() -> Result<()> {
     run(3, async |fleet| {
         let stories = [
-            (0, [("SET # 1", "+OK"), ("GET #", "$1\r\n1"), ("DEL #", ":1"), ("GET #", "$-1")]),
-            (1, [("INCR #", ":1"), ("EXPIRE # 100", ":1"), ("INCR #", ":2"), ("GET #", "$1\r\n2")]),
+            (100, [("SET # 1", "+OK"), ("GET #", "$1\r\n1"), ("DEL #", ":1"), ("GET #", "$-1")]),
+            (101, [("INCR #", ":1"), ("EXPIRE # 100", ":1"), ("INCR #", ":2"), ("GET #", "$1\r\n2")]),
         ];
         for (db, story) in stories {
             let mut redis = fleet.connect(0);

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
 
 use crate::fleet::ask;
+use crate::fleet::quorum_keys;
 
 /// Runs commands that are written without their key. Returns the words of the last reply.
 pub(crate) async fn on_key(redis: &mut DuplexStream, key: usize, commands: &str) -> Result<String> {
@@ -28,7 +29,7 @@ fn commands_that_need_agreement_stay_refused_with_their_cure() -> Result<()> {
         ZADD NX 1 a; ZADD GT 1 a; ZADD INCR 1 a; ZINCRBY 1 a; INCRBYFLOAT 1; HINCRBYFLOAT a 1; LPUSH a; SPOP; ZPOPMIN; \
         BZPOPMIN 1; WATCH; MSETNX 1; SETBIT 1 1";
     run(3, async |fleet| {
-        let mut redis = fleet.connect(0);
+        let mut redis = quorum_keys(fleet, 0).await?;
         for command in refused.split("; ") {
             let reply = on_key(&mut redis, 0, command).await?;
             assert!(reply.contains(USE_BUNDLE) && !reply.contains("merge-keys"), "{command}: {reply}");
@@ -45,7 +46,7 @@ fn commands_that_need_agreement_stay_refused_with_their_cure() -> Result<()> {
 #[test]
 fn a_collection_is_one_key_to_all_commands() -> Result<()> {
     run(3, async |fleet| {
-        let mut redis = fleet.connect(0);
+        let mut redis = quorum_keys(fleet, 0).await?;
         let table = [
             ("SADD merge:s a b", ":2"),
             ("MULTI", "+OK"),
@@ -74,7 +75,7 @@ fn redis_does_not_rewrite_a_key_that_merges_outside_its_patterns() -> Result<()>
     run(3, async |fleet| {
         fleet.client(0).merging("counter").add(1).await?;
         fleet.client(0).merging("set").add_members(["a"]).await?;
-        let mut redis = fleet.connect(0);
+        let mut redis = quorum_keys(fleet, 0).await?;
         for command in ["EXPIRE counter 100", "EXPIRE set 100", "GETEX set PXAT 1"] {
             assert!(ask(&mut redis, command).await?.contains("redis_merge_keys"), "{command}");
         }
@@ -89,7 +90,7 @@ fn an_empty_change_sets_no_ttl() -> Result<()> {
         fleet.client(0).put("merge:0", "plain").await?;
         let set = fleet.client(0).merging("merge:0").ttl(Duration::from_secs(60));
         assert_eq!(set.add_members([""; 0]).await?, 0);
-        assert_eq!(on_key(&mut fleet.connect(0), 0, "TTL").await?, ":-1");
+        assert_eq!(on_key(&mut quorum_keys(fleet, 0).await?, 0, "TTL").await?, ":-1");
         Ok(())
     })
 }
@@ -99,7 +100,7 @@ fn no_read_overtakes_an_earlier_change_of_its_pipeline() -> Result<()> {
     run(3, async |fleet| {
         let reads = [("GET", "", "$1 a "), ("GETEX", "", "$1 a "), ("BITFIELD", "GET u8 0", "*1 :97 ")];
         for (read, arguments, reply) in reads {
-            let mut redis = fleet.connect(0);
+            let mut redis = quorum_keys(fleet, 0).await?;
             let pipeline = format!("SET merge:{read} a\r\n{read} merge:{read} {arguments}\r\nQUIT\r\n");
             redis.write_all(pipeline.as_bytes()).await?;
             let mut replies = String::new();
@@ -115,7 +116,7 @@ fn a_full_set_refuses_new_members_and_keeps_its_own() -> Result<()> {
     run(3, async |fleet| {
         let set = fleet.client(0).merging("merge:0");
         assert_eq!(set.add_members((0..1_024).map(|number| number.to_string())).await?, 1_024);
-        let mut redis = fleet.connect(1);
+        let mut redis = quorum_keys(fleet, 1).await?;
         let refusal = on_key(&mut redis, 0, "SADD 7 more").await?;
         assert!(refusal.contains("1,024") && refusal.contains("a register"), "{refusal}");
         assert_eq!(on_key(&mut redis, 0, "SREM 7; SADD more").await?, ":1");
@@ -129,12 +130,11 @@ fn a_transaction_that_overfills_a_set_changes_nothing_and_fails_no_other_client(
     run(3, async |fleet| {
         let set = fleet.client(0).merging("merge:0");
         set.add_members((0..1_023).map(|number| number.to_string())).await?;
-        let mut redis = fleet.connect(0);
+        let mut redis = quorum_keys(fleet, 0).await?;
         ask(&mut redis, "MULTI").await?;
         on_key(&mut redis, 0, "SREM 0; SADD a b c d; EXPIRE 100").await?;
-        let others = try_join_all((1..5).map(|member| {
-            let mut other = fleet.connect(0);
-            async move { on_key(&mut other, 0, &format!("SADD {member}")).await }
+        let others = try_join_all((1..5).map(async |member| {
+            on_key(&mut quorum_keys(fleet, 0).await?, 0, &format!("SADD {member}")).await
         }));
         let (replies, others) = tokio::try_join!(ask(&mut redis, "EXEC"), others)?;
         assert_eq!(on_key(&mut redis, 0, "SISMEMBER 0").await?, ":1", "{replies}");
@@ -170,7 +170,10 @@ fn a_front_end_never_repeats_an_increment_whose_reply_is_lost_in_a_restart() -> 
         let increments = |fleet: &Fleet| {
             try_join_all((0..KEYS).map(|key| {
                 let mut redis = fleet.connect(0);
-                async move { on_key(&mut redis, key, "INCR").await }
+                async move {
+                    ask(&mut redis, "SELECT 100").await?;
+                    on_key(&mut redis, key, "INCR").await
+                }
             }))
         };
         assert_eq!(increments(fleet).await?, [":1"; KEYS]);
@@ -187,7 +190,7 @@ fn a_front_end_never_repeats_an_increment_whose_reply_is_lost_in_a_restart() -> 
         restarted?;
         let replies = replies?;
         for (key, reply) in replies.iter().enumerate() {
-            assert_eq!(on_key(&mut fleet.connect(2), key, "GET").await?, "2", "after {reply}");
+            assert_eq!(on_key(&mut quorum_keys(fleet, 2).await?, key, "GET").await?, "2", "after {reply}");
         }
         assert!(replies.iter().any(|reply| reply.starts_with("-UNKNOWN")), "{replies:?}");
         Ok(())
@@ -200,7 +203,7 @@ fn expired_and_emptied_keys_leave_all_disks() -> Result<()> {
         for (key, commands) in
             ["INCR; EXPIRE 1", "HSET a 1; EXPIRE 1", "SADD a; SREM a", "INCR"].iter().enumerate()
         {
-            on_key(&mut fleet.connect(0), key, commands).await?;
+            on_key(&mut quorum_keys(fleet, 0).await?, key, commands).await?;
         }
         sleep(Duration::from_secs(600)).await;
         for server in 0..3 {

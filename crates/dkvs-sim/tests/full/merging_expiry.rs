@@ -7,6 +7,7 @@ use dkvs_sim::fleet::run;
 use dkvs_storage::Keyspace;
 use tokio::time::sleep;
 
+use crate::fleet::quorum_keys;
 use crate::fleet::stored_len;
 use crate::merging::on_key;
 
@@ -30,7 +31,7 @@ fn keys() -> impl Iterator<Item = (usize, [&'static str; 4])> {
 fn a_coordinator_whose_clock_is_ahead_empties_no_key() -> Result<()> {
     for servers in [2, 3] {
         run(servers, async |fleet| {
-            let mut redis = fleet.connect(0);
+            let mut redis = quorum_keys(fleet, 0).await?;
             for (key, [before, ..]) in keys() {
                 on_key(&mut redis, key, before).await?;
             }
@@ -56,7 +57,7 @@ fn a_ttl_counts_from_the_later_of_two_clocks() -> Result<()> {
     run(2, async |fleet| {
         fleet.set_clock_ahead(0, TWO_HOURS);
         sleep(Duration::from_secs(20)).await;
-        let mut redis = fleet.connect(0);
+        let mut redis = quorum_keys(fleet, 0).await?;
         for key in 0..KEYS {
             on_key(&mut redis, key, "SADD a; EXPIRE 3600").await?;
             assert_eq!(on_key(&mut redis, key, "SMEMBERS").await?, "a");

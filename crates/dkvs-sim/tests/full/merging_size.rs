@@ -8,6 +8,7 @@ use dkvs_storage::Keyspace;
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
+use crate::fleet::quorum_keys;
 use crate::fleet::stored_len;
 use crate::merging::on_key;
 
@@ -58,10 +59,9 @@ fn a_burst_of_short_changes_of_long_hashes_waits_for_the_disk() -> Result<()> {
         let hold_commits = |are_held| (0..3).for_each(|server| fleet.disk(server).hold_commits(are_held));
         hold_commits(true);
         let sent_before = fleet.network.sent().bytes;
-        let burst = try_join_all((0..KEYS).map(|key| {
-            let mut redis = fleet.connect(0);
-            async move { on_key(&mut redis, key, "HINCRBY hits 1").await }
-        }));
+        let burst = try_join_all(
+            (0..KEYS).map(async |key| on_key(&mut quorum_keys(fleet, 0).await?, key, "HINCRBY hits 1").await),
+        );
         let (replies, sent) = tokio::join!(burst, async {
             sleep(Duration::from_secs(2)).await;
             hold_commits(false);

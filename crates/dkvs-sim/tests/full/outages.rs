@@ -156,7 +156,7 @@ fn a_failure_does_not_make_a_client_repeat_an_earlier_write_of_its_pipeline() ->
 #[test]
 fn a_script_that_replies_with_a_status_does_not_wait_for_its_register() -> Result<()> {
     run(3, async |fleet| {
-        let redis = &mut writer(fleet, 1).await?;
+        let redis = &mut writer(fleet, 101).await?;
         link(fleet, Link::Cut);
         let reply = timeout(3 * SECOND, ask(redis, "EVAL \"return redis.call('SET', KEYS[1], 2)\" 1 page"));
         let reply = reply.await??;
@@ -170,7 +170,7 @@ fn a_pop_that_finds_nothing_is_never_unknown() -> Result<()> {
     let script = |code| format!("EVAL \"return redis.call({code})\" 1 jobs");
     for pop in ["LPOP jobs", "RPOP jobs 2", "GETDEL jobs", "ZPOPMIN jobs", &script("'RPOP', KEYS[1]")] {
         run(3, async |fleet| {
-            let worker = &mut writer(fleet, 1).await?;
+            let worker = &mut writer(fleet, 101).await?;
             let push = script("'RPUSH', KEYS[1], 'a'");
             let delete = script("'DEL', KEYS[1]");
             // A new script would first be compiled, and so miss the commit.

@@ -12,7 +12,7 @@
 //!   LOCK     empty; locked by the running process; never rewritten, renamed or given other permissions
 //!   OWNER    one line: the name of the server that owns the data
 //!   FORMAT   one line: the version of the layout; written last, so a directory without it was never in use
-//!   DB0      only after a migration, one line: what the earlier release had in Redis database 0
+//!   DB0      exists if a release before 0.6.0 has written the directory
 //!   CLEAN    from a clean stop to the next start: a census of LOCK and store/
 //!   RUN      the inode, birth time and mtime of store/RUN, an empty file that each start makes anew
 //!   store/   the files of the store
@@ -169,19 +169,14 @@ impl DataDir {
         self.write(FORMAT, &format!("{format}\n"))
     }
 
-    /// Durably notes what Redis database 0 was under the earlier release that wrote the directory.
-    pub fn write_old_db0(&self, mode: &str) -> Result<(), DataDirError> {
-        self.write(DB0, &format!("{mode}\n"))
+    /// Durably notes that an earlier release had quorum keys and registers in the Redis databases 0 to 15.
+    pub fn mark_old_numbers(&self) -> Result<(), DataDirError> {
+        self.write(DB0, "quorum\n")
     }
 
-    /// Reads the note of [`write_old_db0`](Self::write_old_db0). `None` if no earlier release has used the directory.
-    pub fn old_db0<T>(&self, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, DataDirError> {
-        if !exists(&self.path.join(DB0))? {
-            return Ok(None);
-        }
-        let expected = "quorum, atomic or bundle";
-        let (path, text) = self.read(DB0, expected)?;
-        parse(text.trim()).map(Some).ok_or(DataDirError::Garbage { path, expected })
+    /// Whether the directory has the note of [`mark_old_numbers`](Self::mark_old_numbers).
+    pub fn has_old_numbers(&self) -> Result<bool, DataDirError> {
+        exists(&self.path.join(DB0))
     }
 
     /// The directory itself.

@@ -162,11 +162,8 @@ impl RegisterTransaction {
         let command = self.encode_commit(attempt, command);
         // `has_your_time` is a placeholder: each send sets it according to whether it goes to the owner that
         // supplied the attempt's time.
-        let action = if let Some(effect) = effect {
-            Action::CommitFor { command, version: attempt.version, stamp, has_your_time: false, effect }
-        } else {
-            Action::Commit { command, version: attempt.version, stamp, has_your_time: false }
-        };
+        let action =
+            Action::Commit { command, version: attempt.version, stamp, has_your_time: false, effect };
         let is_batched = has_company && attempt.reservation.is_none();
         let may_lack_pages = attempt.timekeeper.is_none() || self.kind.uploads_pages();
         let commit = Commit { action, may_lack_pages, _waiting };

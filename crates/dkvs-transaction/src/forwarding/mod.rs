@@ -26,7 +26,6 @@ mod writer;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::BUNDLE_LOG_PROTOCOL;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::front_end::{ForwardOutcome, ForwardedBatch};
 
@@ -60,9 +59,7 @@ impl Transactions {
     fn writer_for(&self, queue: &Queue<'_>) -> Option<ServerName> {
         let db = queue.name.keyspace().shared_register()?.db;
         // Clients that cache keys get their invalidations before a write's reply, which only a local step can do.
-        let is_due = self.routes.is_forwarding(db)
-            && !self.hooks.has_tracked_keys(db)
-            && self.cluster.ring().features().speaks(BUNDLE_LOG_PROTOCOL);
+        let is_due = self.routes.is_forwarding(db) && !self.hooks.has_tracked_keys(db);
         if is_due { self.other_writer(db) } else { None }
     }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering;
 use dkvs_proto::message::front_end::LongStepReport;
 use tokio::time::Instant;
 
@@ -18,8 +18,6 @@ pub(crate) const KILLED: Failure =
 pub(crate) struct KillSwitch {
     pub(crate) id: u64,
     pub(crate) db: u8,
-    /// The numbering in which the log names `db`.
-    numbering: Numbering,
     /// `None` for a command, or a `MULTI` without a script. Those end by themselves, and cannot be killed.
     script_sha: Option<String>,
     may_write: bool,
@@ -37,11 +35,10 @@ enum StepState {
 }
 
 impl KillSwitch {
-    pub(crate) fn new(id: u64, db: u8, numbering: Numbering, transaction: &Transaction) -> Self {
+    pub(crate) fn new(id: u64, db: u8, transaction: &Transaction) -> Self {
         Self {
             id,
             db,
-            numbering,
             script_sha: transaction.script_sha().map(str::to_owned),
             may_write: transaction.may_write(),
             began: Instant::now(),
@@ -64,7 +61,7 @@ impl KillSwitch {
         let mut state = lock(&self.state);
         if self.script_sha.is_some() && *state == StepState::Running {
             tracing::warn!(
-                db = self.numbering.number_of_stored(self.db),
+                db = numbering::number_of_stored(self.db),
                 script = self.script_sha,
                 "SCRIPT KILL has ended a script, without an effect"
             );

@@ -22,7 +22,6 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dkvs_commands::tree::{LongAttempt, StepLimits};
-use dkvs_core::numbering::Numbering;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
@@ -97,14 +96,9 @@ impl LongSteps {
     }
 
     /// Lists a transaction among the long steps, until the result is dropped.
-    pub(crate) fn list(
-        &self,
-        db: u8,
-        numbering: Numbering,
-        transaction: &jobs::Transaction,
-    ) -> Arc<KillSwitch> {
+    pub(crate) fn list(&self, db: u8, transaction: &jobs::Transaction) -> Arc<KillSwitch> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let switch = Arc::new(KillSwitch::new(id, db, numbering, transaction));
+        let switch = Arc::new(KillSwitch::new(id, db, transaction));
         let mut switches = lock(&self.switches);
         switches.retain(|other| other.strong_count() > 0);
         switches.push(Arc::downgrade(&switch));
@@ -216,7 +210,7 @@ mod tests {
     }
 
     fn list(steps: &LongSteps, job: Job) -> Arc<KillSwitch> {
-        steps.list(1, Numbering::Bundles, &jobs::Transaction::of(vec![job]))
+        steps.list(1, &jobs::Transaction::of(vec![job]))
     }
 
     fn script() -> Job {

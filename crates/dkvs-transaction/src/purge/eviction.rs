@@ -15,7 +15,6 @@ use std::time::Duration;
 use dkvs_commands::transaction::chunks_added;
 use dkvs_core::eviction::{Eviction, EvictionGoal};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
@@ -104,20 +103,13 @@ impl Transactions {
 
     /// Evicts from the bundles that are caches. Returns only if the settings name no such bundle.
     pub async fn evict_in_background(self: Arc<Self>) {
-        // The numbering may change later.
-        let numberings = [Numbering::Bundles, Numbering::Old(Db0::Bundle)];
-        let eviction = &self.bundle_sizes.eviction;
-        let bundles =
-            BUNDLES.filter(|db| numberings.iter().any(|it| eviction.covers(Keyspace::Bundle(*db), *it)));
+        let bundles = BUNDLES.filter(|db| self.bundle_sizes.eviction.covers(Keyspace::Bundle(*db)));
         join_all(bundles.map(|db| self.keep_evicting(db))).await;
     }
 
     /// Whether a register is a bundle that is a cache.
     pub(crate) fn evicts_from(&self, name: &RegisterName) -> bool {
-        let eviction = &self.bundle_sizes.eviction;
-        !eviction.caches.is_empty()
-            && name.keyspace().shared_register().is_some()
-            && eviction.covers(name.keyspace(), self.cluster.numbering())
+        name.keyspace().shared_register().is_some() && self.bundle_sizes.eviction.covers(name.keyspace())
     }
 
     /// The goals of a register's next purge. It has none unless it is a cache.

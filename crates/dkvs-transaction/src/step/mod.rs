@@ -53,8 +53,7 @@ impl Transactions {
     pub(crate) async fn run_step(&self, queue: &mut Queue<'_>) -> Next {
         let first = &queue.waiting[0];
         let is_long = first.size == StepSize::Long;
-        let switch = is_long
-            .then(|| self.long_steps.list(queue.name.db, self.cluster.numbering(), &first.transaction));
+        let switch = is_long.then(|| self.long_steps.list(queue.name.db, &first.transaction));
         let next = match Step::begin(self, queue, switch.as_deref()).await {
             Ok(step) => step.make_attempts(queue).await,
             Err(refusal) => refusal,

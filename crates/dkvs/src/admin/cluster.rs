@@ -26,13 +26,13 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 pub use dkvs_core::ring::servers::{ServerEntry, Zone};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_driver::admin::request::call_admin_at;
 use dkvs_driver::driver::silent;
 use dkvs_driver::error::{Error, OwnerReport, no_server};
 use dkvs_driver::failure_reason::FailureReason;
 use dkvs_driver::routing::follow::first_answer;
 use dkvs_driver::routing::snapshot::Snapshot;
 use dkvs_net::{CallError, CallOptions};
+use dkvs_proto::message::Request;
 pub use dkvs_proto::message::admin::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change, ClusterReport};
 use dkvs_proto::message::view::{LayoutReport, NameReport};
@@ -306,14 +306,14 @@ impl Client {
         let to = snapshot.address_of(server).map_err(CallError::NoAddress)?;
         let ask = async |request, silence| {
             let options = CallOptions { silence: Some(silence), ..CallOptions::until(deadline) };
-            call_admin_at(self.driver.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
+            self.driver.endpoint().call(to, &Request::Admin(request), options).await
         };
         let silence_max = self.driver.config().silence_max;
         let answer = if let AdminRequest::Change(_) | AdminRequest::Recover { .. } = request {
             // An unanswered command has an unknown outcome, so a harmless request first checks that the server is up.
             match ask(AdminRequest::Ring, silence_max).await {
                 // A member that has lost its disk may consider itself a cluster of its own.
-                Ok(Answer::Admin(AdminAnswer::Ring(report) | AdminAnswer::ScopedRing(report, _)))
+                Ok(Answer::Admin(AdminAnswer::Ring(report, _)))
                     if View::try_from(&report.view).is_ok_and(|view| is_foreign(snapshot, &view)) =>
                 {
                     Ok(Answer::Admin(AdminAnswer::Refused(Refusal::AnotherServer)))

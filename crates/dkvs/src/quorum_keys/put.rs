@@ -249,7 +249,10 @@ impl Put {
             written: self.written,
         };
         let request = |AttemptFields { ring, n, w, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
-            ClientRequest::put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() }, scoped)
+            ClientRequest::Put(
+                wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() },
+                scoped.unwrap_or_default(),
+            )
         };
         let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
         let mut permit = self.driver.window(QuorumKind::Write).enter(start, self.timeout).await?;

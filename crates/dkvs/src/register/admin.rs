@@ -2,7 +2,6 @@
 
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::membership::view::Features;
-use dkvs_core::numbering::NoDatabase;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_driver::admin::request::{ServerRef, nonsense};
@@ -43,8 +42,7 @@ impl Client {
             let answer = self.driver.ask_admin(&known, server, AdminRequest::Ring).await?;
             let has_registers = matches!(
                 answer,
-                AdminAnswer::Ring(ring) | AdminAnswer::ScopedRing(ring, _)
-                    if Features(ring.view.protocol).has_met()
+                AdminAnswer::Ring(ring, _) if Features(ring.view.protocol).has_met()
             );
             if !has_registers {
                 return Ok(None);
@@ -70,14 +68,13 @@ impl Client {
     ) -> Result<RegisterReport, Error> {
         let deadline = Instant::now() + self.timeout();
         let (mut snapshot, mut server) = self.driver.find(server.into()).await?;
-        let numbering = self.driver.with_registers(deadline).await?.ring.features().numbering();
-        let register = match numbering.keyspace(db) {
-            Some(Keyspace::Bundle(stored)) => self.driver.bundle(stored),
-            Some(Keyspace::Registers(namespace)) => self.driver.register(namespace, key),
-            Some(Keyspace::Quorum) => {
+        self.driver.with_registers(deadline).await?;
+        let register = match self.driver.keyspace(db, deadline).await? {
+            Keyspace::Bundle(stored) => self.driver.bundle(stored),
+            Keyspace::Registers(namespace) => self.driver.register(namespace, key),
+            Keyspace::Quorum => {
                 return Err(Error::Usage(format!("database {db} has quorum keys: use Client::explain")));
             }
-            None => return Err(Error::Usage(NoDatabase.to_string())),
         };
         register.check()?;
         loop {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering;
 use dkvs_core::register::Kind;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_driver::error::{Error, OwnerReport, no_server};
@@ -71,18 +71,18 @@ impl Client {
                 return Err(Error::Unavailable(no_server(reports, start)));
             }
             let unanswered = reports.into_iter().map(|(server, _)| server).collect();
-            Ok(LargestCollections { collections: merged(sizes, self.numbering()), unanswered })
+            Ok(LargestCollections { collections: merged(sizes), unanswered })
         })
     }
 }
 
 /// Merges the servers' lists. If the owners of a collection differ, the largest size wins.
-fn merged(mut sizes: Vec<CollectionSize>, numbering: Numbering) -> Vec<LargeCollection> {
+fn merged(mut sizes: Vec<CollectionSize>) -> Vec<LargeCollection> {
     sizes.sort_by_key(|size| Reverse(size.len));
     let mut seen = BTreeSet::new();
     sizes.retain(|size| seen.insert(size.name.clone()));
     let named = |CollectionSize { name, kind, len }| {
-        let (db, key) = numbering.shown(&name);
+        let (db, key) = numbering::shown(&name);
         let key = if kind == Kind::BUNDLE { db.to_string().into() } else { name.slice_ref(key) };
         LargeCollection { db, key, kind, len }
     };

@@ -30,7 +30,6 @@ use dkvs_commands::transaction::flatten;
 pub use dkvs_commands::{Collection, CommandError};
 use dkvs_commands::{Command, Reply};
 pub use dkvs_core::membership::view::Features;
-pub use dkvs_core::numbering::Db0;
 pub use dkvs_core::register::bundle::{BUNDLE_LEN_MAX, BUNDLES};
 pub use dkvs_core::register::{
     Ballot, COLLECTION_LEN_MAX, DATABASES, Kind, Round, STRING_LEN_MAX, VALUE_LEN_MAX, Value,

@@ -1,16 +1,15 @@
-//! The messages about activity, disks, memory, long steps, abandoned writes, numbering and revocations that have test
+//! The messages about activity, disks, memory, long steps, numbering and revocations that have test
 //! vectors.
 
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
 use dkvs_proto::message::admin::{
-    AdminAnswer, AdminRequest, MemoryReport, MemorySource, OldNumbers, RevokedReport,
+    AdminAnswer, AdminRequest, MemoryReport, MemorySource, RevokedReport, StatedNumbering,
 };
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{
-    AbandonedEvent, AbandonedWrite, BatchId, ForwardOutcome, ForwardedBatch, FrontEndAnswer, FrontEndAsk,
-    HeldUpDatabase, HeldUpNotice, LongStepReport,
+    BatchId, ForwardOutcome, ForwardedBatch, FrontEndAnswer, FrontEndAsk, HeldUpDatabase, HeldUpNotice,
+    LongStepReport,
 };
 use dkvs_proto::message::replica::RevokedName;
 use dkvs_proto::message::{Answer, Request};
@@ -40,14 +39,12 @@ pub(super) fn messages() -> Vec<Golden> {
         front_end: None,
     };
     let step = LongStepReport { id: 1, db: 16, age_ms: 2, script: "s".into(), may_write: true };
-    let abandoned = AbandonedWrite { fingerprint: 3, event: AbandonedEvent::Waits };
     let held_up =
         HeldUpNotice { sender: 1, number: 2, databases: vec![HeldUpDatabase { db: 16, age_ms: 3 }] };
     let ask = |name, ask| request(name, Request::Client(ClientRequest::FrontEnd(ask)));
     let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
     let memory = MemoryReport::new(2, MemorySource::Cgroup, Some(3));
     let goal = EvictionGoal { len_max: 2, expires_by: 3 };
-    let old_numbers = OldNumbers { followed: Numbering::Bundles, are_used: true, are_caches: false };
     let renumber =
         |name, numbering| request(name, Request::Admin(AdminRequest::Renumber { epoch: 5, numbering }));
     let names = vec![RevokedName("eve".into())];
@@ -60,7 +57,6 @@ pub(super) fn messages() -> Vec<Golden> {
         tell("front_end_answer/forwarded", FrontEndAnswer::Forwarded(ran)),
         ask("front_end_ask/long_steps", FrontEndAsk::LongSteps),
         ask("front_end_ask/kill_script", FrontEndAsk::KillScript(1)),
-        ask("front_end_ask/abandoned", FrontEndAsk::Abandoned(vec![abandoned])),
         ask("front_end_ask/held_up", FrontEndAsk::HeldUp(held_up)),
         tell("front_end_answer/long_steps", FrontEndAnswer::LongSteps(vec![step])),
         tell("front_end_answer/killed", FrontEndAnswer::Killed(true)),
@@ -78,8 +74,8 @@ pub(super) fn messages() -> Vec<Golden> {
         request("admin_request/revoke", Request::Admin(AdminRequest::Revoke(names))),
         answer("admin_answer/revoked", Answer::Admin(AdminAnswer::Revoked(revoked))),
         request("admin_request/old_numbers", Request::Admin(AdminRequest::OldNumbers)),
-        answer("admin_answer/old_numbers", Answer::Admin(AdminAnswer::OldNumbers(old_numbers))),
-        renumber("admin_request/renumber", Numbering::Bundles),
-        renumber("admin_request/renumber_old", Numbering::Old(Db0::Bundle)),
+        renumber("admin_request/renumber", StatedNumbering::Bundles),
+        renumber("admin_request/renumber_old", StatedNumbering::Old(2)),
+        renumber("admin_request/renumber_closed", StatedNumbering::Closed),
     ]
 }

@@ -20,7 +20,7 @@ fn layout() -> Layout {
 
 pub(super) fn messages() -> Vec<Golden> {
     let client = |name, request| Golden::Request(name, Request::Client(request));
-    let aware = |name, request: AdminRequest| Golden::Request(name, Request::Admin(request.aware()));
+    let aware = |name, request: AdminRequest| Golden::Request(name, Request::Admin(request));
     let get = Get { ring: ring(), key: text("key"), n: 0, r: 0, timeout_ms: 250, sloppy: false };
     let message =
         Published { topic: Topic { kind: TopicKind::Channel, name: "a".into() }, payload: "hi".into() };
@@ -30,14 +30,14 @@ pub(super) fn messages() -> Vec<Golden> {
     vec![
         client(
             "client_request/scoped_put",
-            ClientRequest::ScopedPut(
+            ClientRequest::Put(
                 put(PutBody::Tombstone, None, true, None),
                 Scoped { scope: Scope::Each, home: Some(1) },
             ),
         ),
         client(
             "client_request/scoped_get",
-            ClientRequest::ScopedGet(get, Scoped { scope: Scope::Global, home: None }),
+            ClientRequest::Get(get, Scoped { scope: Scope::Global, home: None }),
         ),
         client("front_end_ask/spread", ClientRequest::FrontEnd(FrontEndAsk::Spread(vec![message]))),
         replica_request(
@@ -56,8 +56,8 @@ pub(super) fn messages() -> Vec<Golden> {
         aware("admin_request/aware_recover", AdminRequest::Recover { epoch: 8, lost: view().lost }),
         aware("admin_request/lag", AdminRequest::Lag),
         Golden::Answer(
-            "admin_answer/scoped_ring",
-            Answer::Admin(AdminAnswer::ScopedRing(
+            "admin_answer/ring",
+            Answer::Admin(AdminAnswer::Ring(
                 report,
                 ScopedDefaults { scope: Scope::Local, quorum: [3, 1, 2] },
             )),

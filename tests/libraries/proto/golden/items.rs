@@ -7,6 +7,7 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List, OwnCopy, Pu
 use dkvs_proto::message::range::{OwnItem, OwnRange, ReadRange};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::run::RunNames;
 use dkvs_proto::message::{Answer, Request};
 
 use super::{Golden, HASH, found, replica_request, ring};
@@ -37,7 +38,7 @@ pub(super) fn messages() -> Vec<Golden> {
     let sum = Compare::Sum { after: "a".into(), last: "key".into(), sum: HASH };
     vec![
         asks("client_request/read_range", ClientRequest::ReadRange(range)),
-        asks("client_request/list_items", ClientRequest::ListItems(list)),
+        asks("client_request/list_items", ClientRequest::List(list, RunNames::Items)),
         Golden::Answer("client_answer/range", Answer::Client(answer)),
         replica_request("replica_request/repair_sum", Ask::Repair(sum)),
         Golden::Answer(

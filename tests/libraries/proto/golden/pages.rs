@@ -28,8 +28,8 @@ pub(super) fn messages() -> Vec<Golden> {
     let size = CollectionSize { name: "\x01k".into(), kind: Kind::LIST, len: 15 };
     vec![
         asks("client_request/read_pages", ClientRequest::ReadPages(read.clone())),
-        asks("client_request/write_pages", ClientRequest::WritePages(write.clone())),
-        asks("client_request/write_pages_for", ClientRequest::WritePagesFor(write, Effect::Job)),
+        asks("client_request/write_pages", ClientRequest::WritePages(write.clone(), Effect::Put)),
+        asks("client_request/write_pages_for", ClientRequest::WritePages(write, Effect::Job)),
         asks("client_request/largest_collections", ClientRequest::LargestCollections),
         asks("client_request/outcomes_so_far", ClientRequest::OutcomesSoFar(OpId { client: 1, sequence: 2 })),
         answers("client_answer/pages", ClientAnswer::Pages(vec![leaf()])),
@@ -46,7 +46,11 @@ pub(super) fn layouts() -> Vec<Golden> {
     let wide = Child { len: 5 << 30, ..leaf().as_child() };
     let wide_page = Page::new(inner().id(), &[leaf().as_child().encode(), wide.encode()]);
     let wide_descriptor = Descriptor { root: wide, flat_len: wide.len, ..descriptor };
-    let accept = Phase::AcceptPages(None, "s".into(), Box::new(Delta { base: None, pages: vec![leaf()] }));
+    let accept = Phase::Accept {
+        state: "s".into(),
+        purpose: None,
+        delta: Some(Box::new(Delta { base: None, pages: vec![leaf()] })),
+    };
     let reserve = Action::ReserveStored { op: OpId { client: 1, sequence: 2 }, hold_ms: 100 };
     let reserve_long = Action::ReserveLong { op: OpId { client: 1, sequence: 2 }, hold_ms: 100 };
     vec![

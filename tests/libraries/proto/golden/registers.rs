@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::membership::view::DiskId;
-use dkvs_core::numbering::Db0;
 use dkvs_core::register::state::{self, Change, Condition, Stamp, State};
 use dkvs_core::register::{Ballot, Value, name_of};
 use dkvs_core::ring::position::Partition;
@@ -17,6 +16,7 @@ use dkvs_proto::message::register::{
 };
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
+use dkvs_proto::message::run::RunNames;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_proto::register::Accepted;
 
@@ -79,13 +79,17 @@ fn of_clients() -> Vec<Golden> {
     let stamp = Stamp { op: OP, acknowledged: 69_999, sent_ms: WALL_MS, is_repeated: true };
     let change = |condition| Action::Change { command: ADD, condition, stamp };
     let change_above = Action::ChangeAbove { command: ADD, condition: Condition::Absent, stamp, above: 5 };
-    let commit = Action::Commit { command: ADD, version: 5, stamp, has_your_time: true };
-    let commit_for =
-        |effect| Action::CommitFor { command: ADD, version: 5, stamp, has_your_time: true, effect };
+    let commit = Action::Commit { command: ADD, version: 5, stamp, has_your_time: true, effect: None };
+    let commit_for = |effect| Action::Commit {
+        command: ADD,
+        version: 5,
+        stamp,
+        has_your_time: true,
+        effect: Some(effect),
+    };
     let effects = [Effect::Removal, Effect::Job, Effect::Lock, Effect::Put];
     let conditions = [Condition::Always, Condition::Absent, Condition::Present, Condition::Unchanged(5)];
-    let actions =
-        [Action::Read(FETCH), Action::Reserve { op: OP, hold_ms: 100 }, Action::Release(OP), Action::Settle];
+    let actions = [Action::Read(FETCH), Action::Release(OP), Action::Settle];
     let read =
         ReadRegisters { ring: ring(), owner: OWNER, command: FETCH, names: vec![name(), name_of(0, b"")] };
     let (from, last) = (Partition::new(7), Partition::new(65_535));
@@ -117,7 +121,7 @@ fn of_clients() -> Vec<Golden> {
         asks("client_request/propose_others", propose(actions)),
         asks("client_request/propose_commit", propose([commit])),
         asks("client_request/propose_commit_for", propose(effects.map(commit_for))),
-        asks("client_request/list_registers", ClientRequest::ListRegisters { list, db: 1 }),
+        asks("client_request/list_registers", ClientRequest::List(list, RunNames::Registers(1))),
         answers("client_answer/held", ClientAnswer::Held(held)),
         answers(
             "client_answer/proposed_done",
@@ -142,7 +146,7 @@ fn of_operators() -> Vec<Golden> {
         unknown: 6,
         conflicts: 7,
         refused_rounds: 8,
-        redis_db0: Some(Db0::Atomic),
+        reserved: None,
         refused_commands: vec![RefusedCommand { name: "incr".into(), count: 9 }],
     };
     vec![
@@ -162,10 +166,19 @@ fn of_operators() -> Vec<Golden> {
 
 fn of_servers() -> Vec<Golden> {
     let asks = |name, ask| replica_request(name, Ask::Register(ask));
-    let phases = [Phase::Prepare { round: ROUND, known: Some(BALLOT) }, Phase::Accept(tombstone())];
+    let phases = [
+        Phase::Prepare { round: ROUND, known: Some(BALLOT) },
+        Phase::Accept { state: tombstone(), purpose: None, delta: None },
+    ];
     let votes = phases.map(|phase| Vote { name: name(), phase }).into();
-    let for_read = vec![Vote { name: name(), phase: Phase::AcceptFor(Purpose::Read, tombstone()) }];
-    let vote_for = |purpose| Vote { name: name(), phase: Phase::AcceptFor(purpose, Bytes::new()) };
+    let for_read = vec![Vote {
+        name: name(),
+        phase: Phase::Accept { state: tombstone(), purpose: Some(Purpose::Read), delta: None },
+    }];
+    let vote_for = |purpose| Vote {
+        name: name(),
+        phase: Phase::Accept { state: Bytes::new(), purpose: Some(purpose), delta: None },
+    };
     let for_workers = [Purpose::Job, Purpose::Lock].map(vote_for).into();
     let voted = vec![
         Voted::Promised { ballot: Some(BALLOT), state: tombstone(), floor: 6 },

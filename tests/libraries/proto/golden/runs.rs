@@ -67,7 +67,10 @@ pub(super) fn messages(ring: RingId) -> Vec<Golden> {
     let replicate = Ask::ReplicateRun { entries: vec![entry.clone()], durability, cause: Cause::Background };
     let vote_run = RegisterAsk::VoteRun {
         count: VoteCount { disk: DiskId::from_bits(3), count: 4 },
-        votes: vec![Vote { name: "n".into(), phase: Phase::Accept("s".into()) }],
+        votes: vec![Vote {
+            name: "n".into(),
+            phase: Phase::Accept { state: "s".into(), purpose: None, delta: None },
+        }],
         removes: true,
     };
     vec![

@@ -29,10 +29,11 @@ use dkvs::{EXPIRES_MAX, Got, Hlc, Version, WallMs};
 use dkvs_commands::{Readable, StreamDecoder, StreamElement};
 use dkvs_core::item::ItemName;
 use dkvs_core::limits::EXPIRES_MIN;
+use dkvs_core::numbering;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::header::{Header, number_of};
+use super::header::Header;
 use super::section::Section;
 use super::text_fields::{Base64, text_or_base64};
 use crate::error::Error;
@@ -270,7 +271,7 @@ pub(crate) fn of_part<'a>(
     let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
     let (key, key_base64) = text_or_base64(key);
     Unwritten(FieldsJson {
-        db: Some(number_of(db).into()),
+        db: Some(numbering::number_of_stored(db).into()),
         key,
         key_base64,
         kind: Some(got.kind.name().into()),

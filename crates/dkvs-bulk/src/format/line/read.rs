@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs::{EXPIRES_MAX, Hlc, Numbering, WallMs};
+use dkvs::{EXPIRES_MAX, Hlc, WallMs};
 use dkvs_core::item::ItemName;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::limits::{EXPIRES_MIN, KEY_LEN_MAX, SIBLINGS_LEN_MAX};
@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{COUNTER_BITS, Content, EndJson, FieldsJson, Holds, Line, Part, RegisterLine, Sibling};
+use crate::format::Numbers;
 use crate::format::header::{FORMAT, Header};
 use crate::format::mistakes::{mistake, other_format};
 use crate::format::text_fields::bytes;
@@ -29,12 +30,12 @@ const NO_DB: &str = r#"it is no hash, set or zset that merges, and a register ne
 const ONLY_PLAIN: &str = r#"has a plain value, and no "type", "elements", "version" or "part""#;
 
 impl Line {
-    /// `numbering` says what the field `db` means.
-    pub(crate) fn read(line: &[u8], numbering: Numbering) -> Result<Self, String> {
-        Self::parse(line, numbering).map_err(line_limits::shortened)
+    /// `numbers` says what the field `db` means.
+    pub(crate) fn read(line: &[u8], numbers: Numbers) -> Result<Self, String> {
+        Self::parse(line, numbers).map_err(line_limits::shortened)
     }
 
-    fn parse(line: &[u8], numbering: Numbering) -> Result<Self, String> {
+    fn parse(line: &[u8], numbers: Numbers) -> Result<Self, String> {
         if is_first_or_last(line) {
             if line.len() > START_LEN_MAX {
                 return Err(format!("the first line of an export has at most {START_LEN_MAX} bytes"));
@@ -58,7 +59,7 @@ impl Line {
         line_limits::check(line)?;
         let mut fields: FieldsJson<'_> = serde_json::from_slice(line)
             .map_err(|error| format!("{}. {RIGHT_LINE}", mistake(line, &error)))?;
-        let keyspace = fields.db.take().map(|number| keyspace_of(number, numbering)).transpose()?;
+        let keyspace = fields.db.take().map(|number| keyspace_of(number, numbers)).transpose()?;
         let key = fields.take_name(keyspace)?;
         if keyspace.is_none() && ItemName::of(&key).is_some() && fields.has_fields_of_register() {
             return Err(format!("an item {ONLY_PLAIN}"));
@@ -95,8 +96,8 @@ impl Line {
 }
 
 /// The registers or the bundle that the field `db` names.
-fn keyspace_of(number: u64, numbering: Numbering) -> Result<Keyspace, String> {
-    let keyspace = u8::try_from(number).ok().and_then(|number| numbering.keyspace(number));
+fn keyspace_of(number: u64, numbers: Numbers) -> Result<Keyspace, String> {
+    let keyspace = u8::try_from(number).ok().and_then(|number| numbers.keyspace(number));
     keyspace.filter(|keyspace| *keyspace != Keyspace::Quorum).ok_or_else(|| {
         format!("\"db\" is {number}, and must be from 0 to 31, from 101 to 116, or absent for a quorum key")
     })
@@ -242,7 +243,7 @@ mod tests {
     use crate::format::text_fields::text_or_base64;
 
     fn key(text: &str) -> Result<(Bytes, Vec<Sibling>), String> {
-        match Line::read(text.as_bytes(), Numbering::Bundles)? {
+        match Line::read(text.as_bytes(), Numbers::Present)? {
             Line::Key { key, holds: Holds::Siblings(values) } => Ok((key, values)),
             line @ (Line::Start { .. } | Line::Key { .. } | Line::End) => panic!("{line:?}"),
         }
@@ -313,7 +314,7 @@ mod tests {
             (r#"{"db":1,"key":"k","deleted":true}"#, "a register or a collection has no"),
             (r#"{"key":"k","value":"v","version":7}"#, "needs \"db\" too"),
         ] {
-            let wrong = Line::read(line.as_bytes(), Numbering::Bundles).unwrap_err();
+            let wrong = Line::read(line.as_bytes(), Numbers::Present).unwrap_err();
             assert!(wrong.contains(part), "{line}: {wrong}");
         }
     }
@@ -335,7 +336,7 @@ mod tests {
             started: Some(7),
             ..Header::default()
         };
-        assert_eq!(Line::read(&start(&header), Numbering::Bundles), Ok(Line::Start(header)));
-        assert_eq!(Line::read(&end(), Numbering::Bundles), Ok(Line::End));
+        assert_eq!(Line::read(&start(&header), Numbers::Present), Ok(Line::Start(header)));
+        assert_eq!(Line::read(&end(), Numbers::Present), Ok(Line::End));
     }
 }

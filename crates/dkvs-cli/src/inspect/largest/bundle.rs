@@ -38,9 +38,8 @@ pub(in crate::inspect) async fn run(
     let stored = match space {
         Space::Database(stored) if BUNDLES.contains(&stored) => stored,
         Space::Keys | Space::Items | Space::Database(_) => {
-            let first = if client.numbering().is_old() { BUNDLES.start } else { 0 };
             return Err(Failure::Usage(format!(
-                "database {db} is no bundle, as {first} to 31 are. Without --db, this lists the largest collections \
+                "database {db} is no bundle, as 0 to 31 are. Without --db, this lists the largest collections \
                  of all"
             )));
         }

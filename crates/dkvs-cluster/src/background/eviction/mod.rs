@@ -89,8 +89,7 @@ impl Evictor {
     }
 
     fn caches(&self) -> Caches {
-        let numbering = self.coordinator.owners.peers.ring.features().numbering();
-        let caches = BTreeSet::from_iter(self.config.eviction.keyspaces(numbering));
+        let caches = BTreeSet::from_iter(self.config.eviction.keyspaces());
         let bundles = caches.iter().filter_map(|cache| Some(cache.shared_register()?.db)).collect();
         let records = caches.into_iter().filter(|cache| cache.shared_register().is_none()).collect();
         Caches { records, bundles }

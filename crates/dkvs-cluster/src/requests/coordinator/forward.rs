@@ -45,13 +45,12 @@ impl Coordinator {
         let mut candidates = peers.by_liveness(&owners);
         candidates.retain(|&owner| !put.sloppy || peers.is_up(owner));
         let last = candidates.last().copied();
-        let scoped = peers.ring.has_datacenters().then_some(scoped);
         let mut route = Route::new(candidates, true);
         let mut tried: Vec<(ServerIndex, OwnerAnswer)> = Vec::new();
         while let Some(owner) = route.next_server() {
             let left = times.deadline.regular.saturating_duration_since(Instant::now());
             let timeout_ms = ms_u32(left);
-            let request = ClientRequest::put(Put { timeout_ms, forwarded: true, ..put.clone() }, scoped);
+            let request = ClientRequest::Put(Put { timeout_ms, forwarded: true, ..put.clone() }, scoped);
             let within = Some(lease.clone());
             let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };
             let began = peers.now();

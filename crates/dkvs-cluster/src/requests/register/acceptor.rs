@@ -114,13 +114,13 @@ impl Registers {
                     len.set(len.get() + state.len());
                     Ok((Voted::Promised { ballot, state, floor: promised.floor }, promised.commit))
                 }
-                Phase::Accept(state) => accept(None, state, None),
-                Phase::AcceptFor(purpose, state) => accept(Some(*purpose), state, None),
                 // This disk is behind with storing pages. Nothing else slows the proposer down, because a majority does
                 // not wait for the slowest disk. Without this refusal, the commits here would grow until the disk is
                 // reported as hung.
-                Phase::AcceptPages(..) if replica.lags_on_pages() => Err(Voted::Refused(Refusal::Overloaded)),
-                Phase::AcceptPages(purpose, state, delta) => accept(*purpose, state, Some(delta)),
+                Phase::Accept { delta: Some(_), .. } if replica.lags_on_pages() => {
+                    Err(Voted::Refused(Refusal::Overloaded))
+                }
+                Phase::Accept { state, purpose, delta } => accept(*purpose, state, delta.as_deref()),
             }
         };
         cast().unwrap_or_else(|refused| (refused, 0))
@@ -154,7 +154,7 @@ impl Registers {
     ) {
         let replica = &self.owners.replica;
         let command = if command.is_empty() { Ok(None) } else { decode(&command, Class::Read).map(Some) };
-        let are_numbered = names.iter().try_for_each(|name| self.check_numbered(name));
+        let are_numbered = names.iter().try_for_each(|name| self.check_open(name));
         let command = match self.check().and_then(|()| replica.check_voting()).and(are_numbered).and(command)
         {
             Ok(command) if names.len() <= VOTES_MAX => command,

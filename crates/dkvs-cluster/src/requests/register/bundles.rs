@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_core::numbering::Numbering;
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::register::name_of;
 use dkvs_proto::message::register::RegisterCounts;
@@ -21,10 +20,6 @@ pub(super) struct BundleSize {
 }
 
 impl Registers {
-    pub(super) fn numbering(&self) -> Numbering {
-        self.owners.peers.ring.features().numbering()
-    }
-
     /// Counts the registers of each database, and the keys of each bundle.
     pub(crate) async fn counts(&self) -> RegisterCounts {
         let mut counts = self.owners.replica.register_counts();

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use dkvs_core::numbering;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
@@ -188,7 +189,7 @@ impl Registers {
             // Even an unused bundle stores the flags of keyspace notifications.
             bundles.retain(|bundle| bundle.keys > 0);
             for bundle in &mut bundles {
-                bundle.db = self.numbering().number_of_stored(bundle.db);
+                bundle.db = numbering::number_of_stored(bundle.db);
             }
             *self.metrics.bundles.lock().unwrap_or_else(PoisonError::into_inner) = bundles;
             sleep(PUBLISH_PAUSE).await;
@@ -210,7 +211,7 @@ impl Registers {
             unknown: metrics.unknown.load(Ordering::Relaxed),
             conflicts: metrics.conflicts.load(Ordering::Relaxed),
             refused_rounds: metrics.refused_rounds.load(Ordering::Relaxed),
-            redis_db0: None,
+            reserved: None,
             refused_commands: refused.map(|(name, count)| RefusedCommand { name, count }).collect(),
         }
     }

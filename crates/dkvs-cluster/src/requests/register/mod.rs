@@ -65,6 +65,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::bundle::is_bundle;
@@ -201,16 +202,11 @@ impl Registers {
             .ok_or(Refusal::NotOwner)
     }
 
-    /// Refuses a client's request for a bundle that has no number. The client has chosen it by an outdated view, as the
-    /// front end of a lone server does that an upgraded cluster has just added.
-    fn check_numbered(&self, name: &[u8]) -> Result<(), Refusal> {
+    /// Refuses a client's request for a bundle whose database is closed.
+    fn check_open(&self, name: &[u8]) -> Result<(), Refusal> {
         let numbering = self.owners.peers.ring.features().numbering();
-        if is_bundle(name) && !numbering.stored_bundles().contains(&name[0]) {
-            return Err(Refusal::Invalid(
-                "this cluster has the old numbering of the databases: try again".into(),
-            ));
-        }
-        Ok(())
+        let checked = name.first().map_or(Ok(()), |db| numbering.check(Keyspace::stored(*db)));
+        checked.map_err(|closed| Refusal::Invalid(closed.to_string()))
     }
 
     /// The first owner that is able to propose, as far as this server knows.

@@ -42,7 +42,6 @@ use super::ballot_box::{BallotBox, report};
 use super::full_disk::has_full_disk;
 use super::queue::{Job, QueuedCommand};
 use super::reservation::Released;
-use super::votes::accept_phase;
 use crate::shared::deadline::OVERTIME_INCREMENT;
 
 /// How long a proposer that seems cut off from a quorum keeps trying. It is short, so that its clients have time to try
@@ -210,7 +209,9 @@ impl Registers {
                         // Giving up early from here on would make the outcome unknown.
                         timer.as_mut().reset(deadline);
                     }
-                    let phase = accept_phase(batch.purpose, proposal.bytes().clone(), batch.delta.take());
+                    let delta = batch.delta.take().map(Box::new);
+                    let phase =
+                        Phase::Accept { state: proposal.bytes().clone(), purpose: batch.purpose, delta };
                     let vote = Vote { name: name.clone(), phase };
                     votes = Some(self.ask_owners(group, vote, Some(own_vote), deadline));
                 }

@@ -263,7 +263,7 @@ impl Registers {
         self.check().and_then(|()| self.owners.replica.check_voting()).map_err(Outcome::Refused)?;
         let group = self.own_group(name).map_err(Outcome::Refused)?;
         if action != Action::Settle {
-            self.check_numbered(name).map_err(Outcome::Refused)?;
+            self.check_open(name).map_err(Outcome::Refused)?;
         }
         if let Some(other) = self.proposer(group).filter(|proposer| *proposer != self.owners.peers.me) {
             return Err(Outcome::Elsewhere(other));
@@ -312,13 +312,9 @@ impl Registers {
                 }
                 job
             }
-            Action::Commit { command, version, stamp, has_your_time } => {
-                change(command, Condition::Unchanged(version), stamp, has_your_time, None)?
+            Action::Commit { command, version, stamp, has_your_time, effect } => {
+                change(command, Condition::Unchanged(version), stamp, has_your_time, effect)?
             }
-            Action::CommitFor { command, version, stamp, has_your_time, effect } => {
-                change(command, Condition::Unchanged(version), stamp, has_your_time, Some(effect))?
-            }
-            Action::Reserve { .. } => return Err(Outcome::Refused(older_client())),
             Action::ReserveStored { op, hold_ms } => Job::Reserve(Hold::short(op, hold_ms), fetch_stored),
             Action::ReserveLong { op, hold_ms } => Job::Reserve(Hold::long(op, hold_ms), fetch_stored),
             Action::Release(op) => Job::Release(op),
@@ -461,11 +457,5 @@ pub(crate) fn decode(bytes: &[u8], class: Class) -> Result<Command, Refusal> {
     let fits = |command: &Command| command.class() == class;
     let unknown =
         || Refusal::Invalid("the server does not know this command: is it of an older release?".into());
-    let command = Command::decode(bytes).filter(fits).ok_or_else(unknown)?;
-    if matches!(command, Command::FetchTimed) { Err(older_client()) } else { Ok(command) }
-}
-
-/// A client names no release, so an older one shows only by a request that later ones do not make.
-fn older_client() -> Refusal {
-    Refusal::Invalid("this client is older than 0.5.0: replace it with that of the servers' release".into())
+    Command::decode(bytes).filter(fits).ok_or_else(unknown)
 }

@@ -39,7 +39,6 @@ use futures::future::{join, join_all};
 use super::backpressure::SHORT_LEN;
 use super::ballot_box::report;
 use super::proposer::summary;
-use super::votes::accept_phase;
 use super::{Registers, check_name};
 use crate::shared::runs::{call_deadline, shares};
 
@@ -199,7 +198,7 @@ impl<'a> RunProposer<'a> {
         let mut proposed = self.accept_all_here(&candidates, &promises).await;
         let accept = |Proposed { candidate, state, .. }: &Proposed<'_>| Vote {
             name: candidate.name.clone(),
-            phase: accept_phase(self.purpose, state.clone(), None),
+            phase: Phase::Accept { state: state.clone(), purpose: self.purpose, delta: None },
         };
         let commit = proposed.iter().map(|proposed| proposed.commit).max().unwrap_or(0);
         let asked = self.ask_others(proposed.iter().map(|it| it.candidate), |index| accept(&proposed[index]));

@@ -9,14 +9,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use dkvs_core::ring::groups::GroupId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Capacity, Extension, Packed, Packer, others_first};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::pages::Delta;
-use dkvs_proto::message::register::{Phase, Purpose, RegisterAsk, Vote, Voted};
+use dkvs_proto::message::register::{Phase, RegisterAsk, Vote, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::page::total_len;
 use futures::StreamExt;
@@ -225,13 +223,10 @@ impl Question {
     fn to_vote(&self) -> Option<Vote> {
         let ballot_box = self.ballot_box.upgrade()?;
         let Vote { name, phase } = &ballot_box.asked;
-        let phase = if self.is_behind
-            && let Phase::AcceptPages(purpose, state, _) = phase
-        {
-            accept_phase(*purpose, state.clone(), None)
-        } else {
-            phase.clone()
-        };
+        let mut phase = phase.clone();
+        if let Phase::Accept { delta, .. } = &mut phase {
+            delta.take_if(|_| self.is_behind);
+        }
         Some(Vote { name: name.clone(), phase })
     }
 }
@@ -240,19 +235,10 @@ impl Question {
 fn encoded_len(Vote { name, phase }: &Vote) -> usize {
     match phase {
         Phase::Prepare { .. } => name.len() + PREPARE_LEN,
-        Phase::Accept(state) | Phase::AcceptFor(_, state) => name.len() + state.len() + ACCEPT_LEN,
-        Phase::AcceptPages(_, state, delta) => {
+        Phase::Accept { state, delta: None, .. } => name.len() + state.len() + ACCEPT_LEN,
+        Phase::Accept { state, delta: Some(delta), .. } => {
             let pages_len = total_len(&delta.pages) + PAGE_LEN * delta.pages.len();
             name.len() + state.len() + ACCEPT_LEN + DELTA_LEN + pages_len
         }
-    }
-}
-
-/// Encodes the accept phase as the oldest message variant that can carry it.
-pub(super) fn accept_phase(purpose: Option<Purpose>, state: Bytes, delta: Option<Delta>) -> Phase {
-    match (purpose, delta) {
-        (_, Some(delta)) => Phase::AcceptPages(purpose, state, Box::new(delta)),
-        (Some(purpose), None) => Phase::AcceptFor(purpose, state),
-        (None, None) => Phase::Accept(state),
     }
 }

@@ -135,9 +135,6 @@ pub(super) fn sends_records(ask: &Ask) -> bool {
         ask,
         Ask::Merge { .. }
             | Ask::MergeHint { .. }
-            | Ask::MergeMany { .. }
-            | Ask::MergeExtra { .. }
-            | Ask::MergeDigested { .. }
             | Ask::MergeRun(_)
             | Ask::ReplicateRun { .. }
             | Ask::Relay { .. }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{AttemptPages, FetchedPages, Miss, younger_pages};
 use dkvs_commands::tree::{PageLimits, PageMap};
-use dkvs_core::membership::features::BUNDLE_LOG_PROTOCOL;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
@@ -127,8 +126,7 @@ impl PageReader {
         if !is_bundle(&self.register.name) {
             return AttemptPages::new(self.fetched.clone(), cache, driver.page_ids(), limits);
         }
-        let may_log = driver.snapshot().ring.features().speaks(BUNDLE_LOG_PROTOCOL);
-        let lap_len = self.memory().filter(|_| may_log).map_or(0, |memory| memory.limits().lap_len);
+        let lap_len = self.memory().map_or(0, |memory| memory.limits().lap_len);
         let registers = driver.registers();
         let logs = registers.page_memory.get().map_or(&registers.logs, |memory| &memory.logs);
         AttemptPages::new(self.fetched.clone(), cache, driver.page_ids(), PageLimits { lap_len, ..limits })

@@ -134,12 +134,7 @@ impl Receivers {
     pub fn write(&mut self, root: PageId, pages: Vec<Page>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let write = WritePages { name: self.register.name.clone(), root, pages };
-            let request = match self.effect {
-                Effect::Put => ClientRequest::WritePages(write),
-                Effect::Removal | Effect::Job | Effect::Lock => {
-                    ClientRequest::WritePagesFor(write, self.effect)
-                }
-            };
+            let request = ClientRequest::WritePages(write, self.effect);
             let snapshot = self.snapshot.clone();
             let group = snapshot.ring.group(partition_of(&self.register.name));
             let asked = std::mem::take(&mut self.owners);

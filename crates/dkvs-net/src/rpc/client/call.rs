@@ -6,7 +6,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, IS_EXECUTING, Kind};
+use dkvs_proto::frame::{Frame, IS_EXECUTING, Kind};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -43,7 +43,7 @@ pub(crate) enum Lane {
 #[derive(Debug)]
 pub(crate) enum Heard {
     Answer(Said),
-    UseStream { accepts_links: bool },
+    UseStream,
     Overloaded,
 }
 
@@ -263,9 +263,7 @@ impl Call {
             }
             Said::Encoded(Kind::Expired | Kind::Working, _) => return,
             Said::Encoded(Kind::UseStream | Kind::Overloaded, _) if !is_about_request => return,
-            Said::Encoded(Kind::UseStream, body) => {
-                Heard::UseStream { accepts_links: body.starts_with(ACCEPTS_LINKS) }
-            }
+            Said::Encoded(Kind::UseStream, _) => Heard::UseStream,
             Said::Encoded(Kind::Overloaded, _) => Heard::Overloaded,
             Said::Encoded(..) | Said::Answer(_) => Heard::Answer(said),
         };

@@ -410,10 +410,8 @@ impl InFlight {
             let needs_stream = match end {
                 End::Heard(Heard::Answer(said)) => return Ok(copies.answered(answer_in(said)?)),
                 End::Heard(Heard::Overloaded) => return Err(copies.refused()),
-                End::Heard(Heard::UseStream { accepts_links }) => {
-                    if accepts_links {
-                        self.shared.want_link(self.to);
-                    }
+                End::Heard(Heard::UseStream) => {
+                    self.shared.want_link(self.to);
                     if question.options.is_short_only && was_sent {
                         return Err(CallError::LongAnswer);
                     }

@@ -24,7 +24,8 @@ pub use self::reports::{
 };
 pub use self::votes::{CopiedState, Phase, Purpose, RegisterAsk, Tombstone, Vote, VoteCount, Voted};
 use super::Refusal;
-use crate::wire;
+use crate::twins::twins;
+use crate::wire::{self, Key};
 
 /// A *direct read*: the client reads one acceptor's states, without a proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +103,7 @@ pub fn batch_id(orders: &[Order]) -> Option<OpId> {
 
 /// What a proposer can do with a register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Action {
     /// Run a command that changes nothing.
     Read(#[serde(with = "wire::bytes")] Bytes),
@@ -114,13 +116,6 @@ pub enum Action {
         condition: Condition,
         /// Identifies the change across retries, so that it takes effect once.
         stamp: Stamp,
-    },
-    /// Only clients before 0.5.0 send it, and servers refuse it. It keeps the numbers of the others.
-    Reserve {
-        /// The transaction.
-        op: OpId,
-        /// How long to hold them back at most, in milliseconds.
-        hold_ms: u16,
     },
     /// End a transaction that changes nothing.
     Release(OpId),
@@ -138,6 +133,9 @@ pub enum Action {
         /// Whether the transaction took its time from the receiver. If not, every proposer adds a grace period to a new
         /// expiry.
         has_your_time: bool,
+        /// Decides whether a nearly full disk accepts the commit. Without it, the command decides.
+        #[serde(skip)]
+        effect: Option<Effect>,
     },
     /// Begin a transaction on a contended register: read the value, or the descriptor of a large collection, and hold
     /// other orders back until the change or release with this id.
@@ -146,21 +144,6 @@ pub enum Action {
         op: OpId,
         /// How long to hold other orders back at most, in milliseconds.
         hold_ms: u16,
-    },
-    /// Like `Commit`, with the transaction's effect on disk usage.
-    CommitFor {
-        /// The command that stores the result.
-        #[serde(with = "wire::bytes")]
-        command: Bytes,
-        /// The version that the transaction has run on.
-        version: u64,
-        /// Identifies the commit across retries, so that it takes effect once.
-        stamp: Stamp,
-        /// Whether the transaction took its time from the receiver. If not, every proposer adds a grace period to a new
-        /// expiry.
-        has_your_time: bool,
-        /// Decides whether a nearly full disk accepts the commit.
-        effect: Effect,
     },
     /// Like `ReserveStored`, for a long step. Sending it again renews the reservation. Meanwhile the proposer serves
     /// reads, and sends changes back with [`Outcome::Elsewhere`].
@@ -185,6 +168,19 @@ pub enum Action {
     },
 }
 
+twins! {
+    Action,
+    retired 2,
+    reads {
+        7 (Key(command), version, stamp, has_your_time, effect), _ =>
+            Self::Commit { command, version, stamp, has_your_time, effect: Some(effect) },
+    }
+    writes {
+        Self::Commit { command, version, stamp, has_your_time, effect: Some(effect) } =>
+            (7_u32, Key(command.clone()), version, stamp, has_your_time, effect),
+    }
+}
+
 /// A transaction's effect on disk usage. As a disk fills, it refuses the last of these variants first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Effect {
@@ -203,12 +199,10 @@ impl Action {
     #[must_use]
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
-            Self::Change { stamp, .. }
-            | Self::ChangeAbove { stamp, .. }
-            | Self::Commit { stamp, .. }
-            | Self::CommitFor { stamp, .. } => Some(*stamp),
+            Self::Change { stamp, .. } | Self::ChangeAbove { stamp, .. } | Self::Commit { stamp, .. } => {
+                Some(*stamp)
+            }
             Self::Read(_)
-            | Self::Reserve { .. }
             | Self::ReserveStored { .. }
             | Self::ReserveLong { .. }
             | Self::Release(_)
@@ -218,10 +212,8 @@ impl Action {
 
     /// Marks a change as a retry: another transmission of it may have been proposed.
     pub fn mark_repeated(&mut self) {
-        if let Self::Change { stamp, .. }
-        | Self::ChangeAbove { stamp, .. }
-        | Self::Commit { stamp, .. }
-        | Self::CommitFor { stamp, .. } = self
+        if let Self::Change { stamp, .. } | Self::ChangeAbove { stamp, .. } | Self::Commit { stamp, .. } =
+            self
         {
             stamp.is_repeated = true;
         }

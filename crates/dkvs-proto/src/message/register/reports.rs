@@ -1,7 +1,6 @@
 //! The reports that a server gives operators about its registers.
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::numbering::Db0;
 use dkvs_core::register::{Ballot, Kind, Round};
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +52,8 @@ pub struct RegistersReport {
     pub conflicts: u64,
     /// Paxos rounds that ended because an acceptor refused them.
     pub refused_rounds: u64,
-    /// Only servers of protocol 18 set it.
-    pub redis_db0: Option<Db0>,
+    /// Always `None`. It keeps the position of the next field.
+    pub reserved: Option<()>,
     /// The commands that the server's Redis front end has refused: see [`RefusedCommand::command_and_reason`].
     #[serde(with = "wire::list")]
     pub refused_commands: Vec<RefusedCommand>,

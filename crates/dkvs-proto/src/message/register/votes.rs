@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::message::Refusal;
 use crate::message::pages::{Delta, ReadPages};
 use crate::message::repair::Compare;
-use crate::wire;
+use crate::twins::twins;
+use crate::wire::{self, Key};
 
 /// A request of one server to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +112,7 @@ pub struct Vote {
 
 /// A phase of Paxos.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Phase {
     /// Refuse older rounds from now on, and return the state.
     Prepare {
@@ -119,12 +121,30 @@ pub enum Phase {
         /// The ballot of the proposer's own state. Only a newer state needs to be sent.
         known: Option<Ballot>,
     },
-    /// Store this state, in the format of [`crate::register`].
-    Accept(#[serde(with = "wire::bytes")] Bytes),
-    /// Like `Accept`, for a state that may use the reserved space of a full disk.
-    AcceptFor(Purpose, #[serde(with = "wire::bytes")] Bytes),
-    /// Like `AcceptFor`, for a descriptor with its new pages.
-    AcceptPages(Option<Purpose>, #[serde(with = "wire::bytes")] Bytes, Box<Delta>),
+    /// Store a state.
+    #[serde(skip)]
+    Accept {
+        /// The state, in the format of [`crate::register`].
+        state: Bytes,
+        /// Set if the state may use the reserved space of a full disk.
+        purpose: Option<Purpose>,
+        /// The new pages of a descriptor.
+        delta: Option<Box<Delta>>,
+    },
+}
+
+twins! {
+    Phase,
+    reads {
+        1 Key(state), _ => Self::Accept { state, purpose: None, delta: None },
+        2 (purpose, Key(state)), _ => Self::Accept { state, purpose: Some(purpose), delta: None },
+        3 (purpose, Key(state), delta), _ => Self::Accept { state, purpose, delta: Some(delta) },
+    }
+    writes {
+        Self::Accept { state, purpose: None, delta: None } => (1_u32, Key(state.clone())),
+        Self::Accept { state, purpose: Some(purpose), delta: None } => (2_u32, purpose, Key(state.clone())),
+        Self::Accept { state, purpose, delta: Some(delta) } => (3_u32, purpose, Key(state.clone()), delta),
+    }
 }
 
 /// Why a state is proposed, if not for a client's new value. It decides whether a nearly full disk accepts the state.

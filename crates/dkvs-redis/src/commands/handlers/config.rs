@@ -86,14 +86,7 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
                 && let Some(bundle) = caller.shared_register()
             {
                 match caller.front_end.registers.event_flags(&bundle).await {
-                    Ok(flags)
-                        if flags.channel_db(bundle.db, caller.front_end.databases.numbering())
-                            == caller.db =>
-                    {
-                        value = flags.to_string();
-                    }
-                    // The flags were set under the bundle's other number.
-                    Ok(_) => {}
+                    Ok(flags) => value = flags.to_string(),
                     Err(failure) if typed.is_some() => return Err(failure),
                     // Monitors ask for all parameters with a pattern. In an outage they still get the others, without
                     // this one.
@@ -150,26 +143,16 @@ async fn set_events(caller: &Caller, mut flags: EventFlags) -> Result<(), Failur
         let results = each(Vec::from_iter(others), |bundle| set_events_in(caller, bundle, flags)).await;
         results.into_iter().collect::<Result<(), _>>()?;
         let latest = front_end.registers.event_flags(&first).await?;
-        if latest.set_through(0) == flags.set_through(0) {
+        if latest == flags {
             return Ok(());
         }
         flags = latest;
     }
 }
 
-/// The channels of a bundle with two numbers get the one that the client has selected, or else keep theirs.
 async fn set_events_in(caller: &Caller, bundle: RegisterName, flags: EventFlags) -> Result<(), Failure> {
     let registers = &caller.front_end.registers;
-    let numbering = caller.front_end.databases.numbering();
     let present = registers.event_flags(&bundle).await?;
-    let db = if caller.shared_register().as_ref() == Some(&bundle) {
-        caller.db
-    } else if present.is_empty() {
-        numbering.number_of_stored(bundle.db)
-    } else {
-        present.channel_db(bundle.db, numbering)
-    };
-    let flags = flags.set_through(db);
     if flags == present { Ok(()) } else { registers.set_event_flags(bundle, flags).await }
 }
 

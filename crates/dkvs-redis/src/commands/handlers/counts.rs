@@ -46,11 +46,10 @@ pub(crate) fn dbsize(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Result
     })
 }
 
-/// Estimates the keys of the databases 0 to 31 and of the selected one. Tools add them up, so keys with two numbers
-/// appear under the lower one only.
+/// Estimates the keys of the databases 0 to 31 and of the selected one.
 pub(super) async fn estimate_all(caller: &Caller) -> Vec<(u8, u64)> {
     let front_end = &caller.front_end;
-    let numbering = front_end.databases.likely_numbering();
+    let numbering = front_end.databases.numbering();
     let is_shown = |db: u8| REDIS_DATABASES.contains(&db) || db == caller.db;
     let databases = Vec::from_iter(
         numbering.databases().filter(|(db, keyspace)| is_shown(*db) && caller.may_see(*keyspace)),

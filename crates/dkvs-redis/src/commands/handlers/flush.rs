@@ -12,7 +12,6 @@ use bytes::Bytes;
 use dkvs::Durability;
 use dkvs_commands::{Command, is};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
-use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_driver::listing::Listing;
 use dkvs_driver::listing::walk::KeyWalk;
@@ -28,7 +27,8 @@ use tokio::time::{Instant, sleep};
 use crate::commands::execute::run_operation;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
-use crate::requests::{Change, refresh};
+use crate::keyspace::databases::keyspace_in;
+use crate::requests::Change;
 use crate::session::{Caller, FlushRight};
 
 /// How long a delete is retried after its first failure.
@@ -52,21 +52,14 @@ pub(crate) fn flushdb(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) 
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`: flushes the databases 0 to 31 and the selected one. So it spares the keys and locks of
-/// DKVS's own clients, unless the old numbering has them there.
+/// DKVS's own clients.
 pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     check_flush(caller.flush_right(false), arguments)?;
     let caller = caller.clone();
     start(async move {
-        let cluster = &caller.front_end.cluster;
-        // The view may be out of date, and the other databases would then keep their keys.
-        if !cluster.has_registers() {
-            refresh(cluster, false).await;
-        }
         let numbering = caller.front_end.databases.await_numbering().await?;
-        let keyspaces = REDIS_DATABASES.chain([caller.db]).filter_map(|db| numbering.keyspace(db));
-        // A cluster whose servers have not met has only quorum keys.
-        let keyspaces =
-            BTreeSet::from_iter(keyspaces.filter(|it| cluster.has_registers() || *it == Keyspace::Quorum));
+        let bundles = numbering.stored_bundles().map(Keyspace::Bundle);
+        let keyspaces = BTreeSet::from_iter(bundles.chain([keyspace_in(numbering, caller.db)?]));
         all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
         Ok(Reply::OK)
     })
@@ -82,7 +75,7 @@ pub(super) fn check_flush(right: FlushRight, arguments: &[Bytes]) -> Result<(), 
         FlushRight::Granted => Ok(()),
         FlushRight::NeedsAdmin => Err(Failure::fixed(
             "NOPERM this user has no permissions to run the 'flushdb' command here. The role write may flush only the \
-             databases 0 to 31 of a new or renumbered cluster",
+             databases 0 to 31, and only while 0 to 15 are not closed",
         )),
         FlushRight::SwitchedOff => Err(Failure::refused(
             RefusalReason::FlushOff,

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use dkvs::ServerName;
 use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, LongStepReport};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
@@ -39,7 +40,7 @@ pub(crate) async fn has_long_step(caller: &Caller) -> bool {
 
 /// The number under which steps report the selected database.
 fn stored_db(caller: &Caller) -> u8 {
-    caller.front_end.databases.keyspace(caller.db).map_or(caller.db, Keyspace::db)
+    numbering::keyspace(caller.db).map_or(caller.db, Keyspace::db)
 }
 
 async fn find_and_kill(caller: &Caller) -> Answer {
@@ -47,8 +48,7 @@ async fn find_and_kill(caller: &Caller) -> Answer {
     let (mut steps, unasked) = find(front_end).await;
     steps.retain(|(_, step)| caller.may_see(Keyspace::stored(step.db)));
     if !steps.iter().any(|(_, step)| step.is_script()) {
-        let numbering = caller.front_end.databases.numbering();
-        return Err(not_busy(steps.first().map(|(_, step)| numbering.number_of_stored(step.db)), unasked));
+        return Err(not_busy(steps.first().map(|(_, step)| numbering::number_of_stored(step.db)), unasked));
     }
     steps.retain(|(_, step)| step.is_script() && (caller.may_write() || !step.may_write));
     keep_likeliest(&mut steps, stored_db(caller));

@@ -16,6 +16,7 @@ use dkvs::ServerName;
 use dkvs_commands::transaction::{Note, WorkingCopy};
 use dkvs_commands::{Event, EventFlags};
 use dkvs_core::keyspace::RegisterName;
+use dkvs_core::numbering;
 use dkvs_proto::message::channels::{Gap, Post, Team};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
@@ -150,18 +151,18 @@ impl Audience {
 
     async fn publish_events(&self, db: u8, notes: &[Note]) {
         let peers = &self.peers;
-        let numbering = peers.cluster.driver().numbering();
+        let number = numbering::number_of_stored(db);
         for note in notes {
             match note {
                 Note::Event(event, key, flags) => {
-                    for message in messages(flags.channel_db(db, numbering), *event, key, *flags) {
+                    for message in messages(number, *event, key, *flags) {
                         peers.wait_for_outboxes(&message.topic).await;
                         drop(peers.publish(Post::Message(Team::UNLIMITED, message)));
                     }
                 }
                 // Without a key, each channel is the prefix of those that the lost events had.
                 Note::EventsLost(event, flags) => {
-                    for message in messages(flags.channel_db(db, numbering), *event, b"", *flags) {
+                    for message in messages(number, *event, b"", *flags) {
                         let gap =
                             Gap { team: Team::UNLIMITED, channel: message.topic, is_prefix: true, age_ms: 0 };
                         drop(peers.publish(Post::Gap(gap)));

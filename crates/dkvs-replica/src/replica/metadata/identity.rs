@@ -8,9 +8,6 @@ use dkvs_core::causal::version::{Actor, Dot, Dots, VersionVector};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// Where releases up to 0.5.0 keep their identity. They must not resume it after a later release has run.
-pub(crate) const STORED_KEY: &[u8] = b"identity";
-
 /// Allocates this server's dots.
 pub(crate) struct Identity {
     dots: Dots,

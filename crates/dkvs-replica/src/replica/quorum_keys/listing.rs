@@ -12,7 +12,7 @@ use dkvs_core::causal::record::{Body, Record};
 use dkvs_core::merging::MergedValue;
 use dkvs_core::register::{self, Value};
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
-use dkvs_proto::message::client::{List, Listed, Token};
+use dkvs_proto::message::client::{List, Token};
 use dkvs_proto::message::run::OwnRun;
 use dkvs_storage::{Keyspace, ScanLimit, StoreError};
 
@@ -29,22 +29,6 @@ const PAGE_ENTRIES_MAX: usize = 4_096;
 const PAGE_LEN_MAX: usize = 1 << 20;
 
 impl Replica {
-    /// Lists one page of the quorum keys, without items, in a range of partitions.
-    ///
-    /// # Errors
-    /// When the next records cannot be read: another owner has to be asked.
-    pub async fn list(self: &Rc<Self>, request: List) -> Result<Listed, ReplicaError> {
-        Ok(self.list_names(request, Names::PlainKeys, Detail::Digests).await?.listed)
-    }
-
-    /// Like [`Replica::list`], but for the names of items.
-    ///
-    /// # Errors
-    /// When the next records cannot be read: another owner has to be asked.
-    pub async fn list_items(self: &Rc<Self>, request: List) -> Result<Listed, ReplicaError> {
-        Ok(self.list_names(request, Names::Items, Detail::Digests).await?.listed)
-    }
-
     pub(in crate::replica) async fn list_names(
         self: &Rc<Self>,
         request: List,

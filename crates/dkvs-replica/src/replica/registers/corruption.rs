@@ -11,7 +11,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_core::numbering::Numbering;
+use dkvs_core::numbering;
 use dkvs_core::register::acceptor::Promises;
 use dkvs_core::register::{Ballot, Round};
 use dkvs_proto::register::Accepted;
@@ -74,8 +74,7 @@ impl Replica {
         if listed.is_some() {
             return;
         }
-        // A replica knows no view, but these numbers are right in the old numbering too.
-        let (db, key) = Numbering::Bundles.shown(name);
+        let (db, key) = numbering::shown(name);
         let key = String::from_utf8_lossy(key);
         tracing::error!(
             db,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::PartitionSet;
 use dkvs_core::ring::position::Partition;
-use dkvs_proto::message::client::{List, Listed, Token};
+use dkvs_proto::message::client::{List, Token};
 use dkvs_proto::message::run::OwnRun;
 use dkvs_storage::{Contents, Head, StoreError};
 
@@ -45,20 +45,6 @@ struct DatabaseWalk {
 }
 
 impl Replica {
-    /// Lists one page of the registers of a database, in a range of partitions. Leaves out values that expire before
-    /// `expired_before`, which must be early enough that every proposer considers them expired.
-    ///
-    /// # Errors
-    /// When the next registers cannot be read: another owner has to be asked.
-    pub async fn list_registers(
-        self: &Rc<Self>,
-        request: List,
-        db: u8,
-        expired_before: WallMs,
-    ) -> Result<Listed, ReplicaError> {
-        Ok(self.list_database(request, db, expired_before, Detail::Digests).await?.listed)
-    }
-
     pub(in crate::replica) async fn list_database(
         self: &Rc<Self>,
         List { from, after, last, records_max, .. }: List,

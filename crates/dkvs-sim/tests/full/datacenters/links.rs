@@ -82,7 +82,7 @@ fn registers_and_listings_work_across_400_ms_with_default_settings() -> Result<(
         sleep(60 * SECOND).await;
         for server in [EU, US] {
             let mut redis = fleet.connect(server);
-            ask(&mut redis, "SELECT 1").await?;
+            ask(&mut redis, "SELECT 101").await?;
             for key in 0..20 {
                 let began = Instant::now();
                 let count = if server == EU { ":1" } else { ":2" };

@@ -8,6 +8,7 @@ use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use super::sites::{EU, FAR, SECOND, US, is_near, restart, run, timed};
+use crate::fleet::quorum_keys;
 use crate::fleet::stored_len;
 use crate::merging::on_key;
 
@@ -43,7 +44,7 @@ const STORIES: [[&str; 5]; 24] = [
 fn changes_on_both_sides_of_a_cut_merge() -> Result<()> {
     run(async |fleet| {
         for (column, side) in [EU, EU, US].into_iter().enumerate() {
-            let mut redis = fleet.connect(side);
+            let mut redis = quorum_keys(fleet, side).await?;
             for (key, story) in STORIES.iter().enumerate() {
                 assert!(is_near(timed(on_key(&mut redis, key, story[column])).await?), "{story:?}");
             }
@@ -56,7 +57,11 @@ fn changes_on_both_sides_of_a_cut_merge() -> Result<()> {
         sleep(10 * SECOND).await;
         for side in [EU, US] {
             for (key, story @ [.., question, reply]) in STORIES.iter().enumerate() {
-                assert_eq!(on_key(&mut fleet.connect(side), key, question).await?, *reply, "{story:?}");
+                assert_eq!(
+                    on_key(&mut quorum_keys(fleet, side).await?, key, question).await?,
+                    *reply,
+                    "{story:?}"
+                );
             }
         }
         Ok(())
@@ -77,7 +82,7 @@ fn a_side_that_has_missed_an_extension_destroys_nothing() -> Result<()> {
         ["SADD a b", "DEL", "EXISTS", ":0"],
     ];
     run(async |fleet| {
-        let (mut eu, mut us) = (fleet.connect(EU), fleet.connect(US));
+        let (mut eu, mut us) = (quorum_keys(fleet, EU).await?, quorum_keys(fleet, US).await?);
         for (key, [before, ..]) in stories.iter().enumerate() {
             on_key(&mut eu, key, &format!("{before}; EXPIRE 10")).await?;
         }
@@ -102,7 +107,7 @@ fn a_side_that_has_missed_an_extension_destroys_nothing() -> Result<()> {
 #[test]
 fn a_counter_that_expires_again_and_again_stays_short_also_during_a_cut() -> Result<()> {
     run(async |fleet| {
-        let mut redis = fleet.connect(EU);
+        let mut redis = quorum_keys(fleet, EU).await?;
         let longest = |fleet: &_| (0..3).map(|server| stored_len(fleet, server, Keyspace::Records)).max();
         for (link, len_max) in [(FAR, 800), (Link::Cut, 1_500), (FAR, 800)] {
             fleet.link_sites(link);
@@ -120,7 +125,7 @@ fn a_counter_that_expires_again_and_again_stays_short_also_during_a_cut() -> Res
 #[test]
 fn a_sum_beyond_64_bits_can_be_lowered_but_not_raised() -> Result<()> {
     run(async |fleet| {
-        let (mut eu, mut us) = (fleet.connect(EU), fleet.connect(US));
+        let (mut eu, mut us) = (quorum_keys(fleet, EU).await?, quorum_keys(fleet, US).await?);
         fleet.link_sites(Link::Cut);
         for (redis, by) in [(&mut eu, i64::MAX), (&mut us, 5)] {
             on_key(redis, 0, &format!("INCRBY {by}")).await?;

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::sites::{EU, FAR, SECOND, US, VALUE_LEN, is_near, load, run, timed, until_keys};
 use crate::fleet::ask;
+use crate::fleet::quorum_keys;
 
 #[test]
 fn both_sides_keep_their_clients_during_a_cut_and_the_later_command_wins() -> Result<()> {
@@ -15,7 +16,7 @@ fn both_sides_keep_their_clients_during_a_cut_and_the_later_command_wins() -> Re
         [("DEL session", "$-1"), ("SET session 2 EX 1", "$-1"), ("SET session 2", "$1\r\n2")]
     {
         run(async |fleet| {
-            let mut sides = [fleet.connect(EU), fleet.connect(US)];
+            let mut sides = [quorum_keys(fleet, EU).await?, quorum_keys(fleet, US).await?];
             fleet.link_sites(Link::Cut);
             sleep(20 * SECOND).await;
             assert_eq!(ask(&mut sides[0], "SET session 1").await?, "+OK");
@@ -35,7 +36,7 @@ fn both_sides_keep_their_clients_during_a_cut_and_the_later_command_wins() -> Re
 #[test]
 fn a_connection_chooses_its_scope() -> Result<()> {
     run(async |fleet| {
-        let (mut eu, mut us) = (fleet.connect(EU), fleet.connect(US));
+        let (mut eu, mut us) = (quorum_keys(fleet, EU).await?, quorum_keys(fleet, US).await?);
         assert!(is_near(timed(ask(&mut eu, "SET key 1")).await?));
         assert!(ask(&mut eu, "DKVS.QUORUM each").await?.ends_with("each\r\n$10\r\ndatacenter\r\n$2\r\neu"));
         assert!(timed(ask(&mut eu, "SET key 2")).await? >= ROUND_TRIP);
@@ -49,10 +50,10 @@ fn a_connection_chooses_its_scope() -> Result<()> {
 fn a_message_crosses_once_and_only_to_subscribers() -> Result<()> {
     const MESSAGES: usize = 200;
     run(async |fleet| {
-        let (mut publisher, mut subscribers) = (fleet.connect(EU), Vec::new());
+        let (mut publisher, mut subscribers) = (quorum_keys(fleet, EU).await?, Vec::new());
         for far_subscribers in [0, 3] {
             for server in US..US + far_subscribers {
-                subscribers.push(fleet.connect(server));
+                subscribers.push(quorum_keys(fleet, server).await?);
                 ask(subscribers.last_mut().expect("it was added"), "SUBSCRIBE news").await?;
             }
             ask(&mut publisher, "PUBLISH other 1").await?;
@@ -81,7 +82,7 @@ fn a_message_crosses_once_and_only_to_subscribers() -> Result<()> {
 #[test]
 fn sentinel_names_the_front_ends_of_the_own_datacenter_first() -> Result<()> {
     run(async |fleet| {
-        let mut redis = fleet.connect(US);
+        let mut redis = quorum_keys(fleet, US).await?;
         ask(&mut redis, "SENTINEL SENTINELS mymaster").await?;
         sleep(5 * SECOND).await;
         let reply = ask(&mut redis, "SENTINEL SENTINELS mymaster").await?;
@@ -99,7 +100,7 @@ fn sentinel_names_the_front_ends_of_the_own_datacenter_first() -> Result<()> {
 fn of_refreshes_on_both_sides_of_a_cut_the_longer_one_wins() -> Result<()> {
     for seconds in [[30, 3_000], [3_000, 30]] {
         run(async |fleet| {
-            let mut sides = [fleet.connect(EU), fleet.connect(US)];
+            let mut sides = [quorum_keys(fleet, EU).await?, quorum_keys(fleet, US).await?];
             ask(&mut sides[0], "SET session 1 EX 100").await?;
             sleep(SECOND).await;
             fleet.link_sites(Link::Cut);
@@ -122,7 +123,7 @@ fn info_counts_a_key_once() -> Result<()> {
     run(async |fleet| {
         load(fleet.client(EU), 0..100).await?;
         until_keys(fleet, 0..6, 100).await?;
-        let info = ask(&mut fleet.connect(US), "INFO keyspace").await?;
+        let info = ask(&mut quorum_keys(fleet, US).await?, "INFO keyspace").await?;
         assert!(info.contains("db0:keys=100,"), "{info}");
         Ok(())
     })

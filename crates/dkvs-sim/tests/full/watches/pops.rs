@@ -12,7 +12,7 @@ use crate::fleet::ask;
 
 async fn connect(fleet: &Fleet, server: u16) -> Result<DuplexStream> {
     let mut redis = fleet.connect(server);
-    assert_eq!(ask(&mut redis, "SELECT 1").await?, "+OK");
+    assert_eq!(ask(&mut redis, "SELECT 101").await?, "+OK");
     Ok(redis)
 }
 

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use dkvs_commands::transaction::largest_key;
 use dkvs_commands::tree::PageSource;
+use dkvs_core::numbering;
 use dkvs_core::register::bundle::{BUNDLES, is_bundle};
 use dkvs_proto::message::pages::CollectionSize;
 use dkvs_proto::page::Descriptor;
@@ -32,7 +33,7 @@ impl Registers {
         for CollectionSize { name, len, .. } in
             self.owners.replica.largest_collections(BUNDLES.len() + 1).await?
         {
-            let (db, key) = self.numbering().shown(&name);
+            let (db, key) = numbering::shown(&name);
             if !is_bundle(&name) {
                 found.push(Largest::of(db, key, len, limits.collection_len_max));
                 continue;

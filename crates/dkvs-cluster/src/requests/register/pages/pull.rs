@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::numbering;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::join::join_all_local;
 use dkvs_proto::message::pages::ReadPages;
@@ -109,7 +110,7 @@ impl Registers {
             let repair = async { self.pull(&*self.owners.replica.pin_lost(name, *id)?, || true).await };
             failed += usize::from(repair.await.is_err());
         }
-        let (db, key) = self.numbering().shown(name);
+        let (db, key) = numbering::shown(name);
         let key = String::from_utf8_lossy(key);
         if failed == 0 {
             tracing::warn!(db, ?key, pages = lost.len(), "corrupt pages of a collection were repaired");
