@@ -103,7 +103,7 @@ impl World {
                 ClientAnswer::Put(PutDone { acked: Vec::new(), context: Token(Bytes::new()), stand_ins })
             }
             ClientRequest::List(..)
-            | ClientRequest::Put(..)
+            | ClientRequest::ReadRegisters(_)
             | ClientRequest::Barrier(_)
             | ClientRequest::Propose(_)
             | ClientRequest::FrontEnd(_)
@@ -112,7 +112,7 @@ impl World {
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(..)
-            | ClientRequest::WritePages(..)
+            | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::LargestCollections
             | ClientRequest::Edit(_)
             | ClientRequest::ReadRun(_)

@@ -13,6 +13,7 @@ pub mod routing;
 
 // The kinds of requests.
 pub mod admin;
+pub mod attempt;
 pub mod listing;
 pub mod quorum_keys;
 pub mod read;

@@ -9,8 +9,8 @@ use dkvs_core::eviction::Eviction;
 use dkvs_tls::Tls;
 
 use crate::address::Address;
+use crate::inbox::Inbox;
 use crate::metrics::Metrics;
-use crate::peers::inbox::Inbox;
 
 /// The settings of the Redis front end.
 #[derive(Clone, Debug)]

@@ -36,7 +36,7 @@ use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
 use crate::request_budget::RequestBudget;
-use crate::scripts::shared::SharedScripts;
+use crate::script_cache::SharedScripts;
 use crate::slow_log::SlowLog;
 use crate::tracking::Tracking;
 

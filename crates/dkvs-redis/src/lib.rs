@@ -16,35 +16,53 @@
 //! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
 //! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.
 
-mod address;
+// Each layer uses only those below it.
+
+// Connections, and what arrives from outside.
+mod connection;
+mod listener;
+mod peer_requests;
+pub mod testing;
+
+// Scripts, which call commands.
+mod scripts;
+
+// The table of commands, above their handlers.
+mod commands;
+
+// What one client has chosen, and may do.
+mod session;
+
+// What all clients share.
+mod front_end;
+
+// Its parts.
 mod clients;
 mod command_stats;
-mod commands;
-mod config;
-mod connection;
-mod front_end;
 mod invalidations;
 mod keyspace;
-mod listener;
-mod metrics;
 mod monitors;
 mod peers;
 mod pubsub;
 mod request_budget;
 mod requests;
-mod scripts;
-mod session;
+mod script_cache;
 mod slow_log;
-pub mod testing;
 mod tracking;
+
+// What the process gives it.
+mod address;
+mod config;
+mod inbox;
+mod metrics;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use address::Address;
 pub use config::Config;
+pub use inbox::Inbox;
 pub use listener::{serve, serve_on};
 pub use metrics::Metrics;
-pub use peers::inbox::Inbox;
 
 /// Ignores poisoning. The data must be valid at every point where a holder could panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

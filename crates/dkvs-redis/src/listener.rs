@@ -26,6 +26,7 @@ use crate::config::Config;
 use crate::connection;
 use crate::connection::transport::Transport;
 use crate::front_end::FrontEnd;
+use crate::peer_requests;
 use crate::peers::drain;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::requests::refresh;
@@ -157,7 +158,7 @@ async fn run(
     if let Some(bound) = bound {
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
         front_end.address.get_or_init(|| address.clone());
-        background.spawn(front_end.config.inbox.clone().serve(front_end.clone(), address));
+        background.spawn(peer_requests::serve(front_end.clone(), address));
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);

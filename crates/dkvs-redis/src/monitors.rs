@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Permit};
+use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::machine::time;
 
 use crate::clients::Client;
-use crate::commands::spec::{Answer, Spec};
 use crate::invalidations::Notice;
 use crate::lock;
 use crate::slow_log::words::redacted;
@@ -41,7 +41,9 @@ pub(crate) struct Monitors {
 
 /// A command that has ended.
 pub(crate) struct Ended<'a> {
-    pub(crate) spec: &'a Spec,
+    pub(crate) name: &'a str,
+    /// Its flags, as `COMMAND` reports them.
+    pub(crate) flags: &'a [&'a str],
     pub(crate) words: &'a [Bytes],
     pub(crate) failure: Option<&'a Failure>,
     pub(crate) transcript: Option<&'a Transcript>,
@@ -92,15 +94,15 @@ impl Monitors {
         &self,
         sender: &Client,
         db: u8,
-        Ended { spec, words, failure, transcript }: Ended<'_>,
+        Ended { name, flags, words, failure, transcript }: Ended<'_>,
     ) {
         let attempt = transcript.and_then(|transcript| transcript.take_if_counted(failure));
-        if spec.flags.names.contains(&"admin") || attempt.is_none() && !has_run(failure) {
+        if flags.contains(&"admin") || attempt.is_none() && !has_run(failure) {
             return;
         }
         let now = time::since_1970();
         let start = format!("{}.{:06} [{db}", now.as_secs(), now.subsec_micros());
-        let mut lines = vec![format!("{start} {}]{}", sender.address, quoted(spec, words))];
+        let mut lines = vec![format!("{start} {}]{}", sender.address, quoted(name, words))];
         if let Some(Attempt { commands, is_cut, .. }) = attempt {
             lines.extend(commands.into_iter().map(|(command, _)| format!("{start} lua]{command}")));
             lines.extend(is_cut.then(|| format!("{start} lua]{CUT}")));
@@ -130,20 +132,20 @@ impl Transcript {
     }
 
     /// Adds a command that the script has called.
-    pub(crate) fn add(&self, spec: &Spec, words: &[Bytes], failure: Option<&Failure>) {
+    pub(crate) fn add(&self, Ended { name, flags, words, failure, .. }: Ended<'_>) {
         let mut attempt = lock(&self.attempt);
-        let is_forbidden = failure.is_some() && spec.flags.names.contains(&"noscript");
+        let is_forbidden = failure.is_some() && flags.contains(&"noscript");
         if attempt.is_cut || is_forbidden || !has_run(failure) {
             return;
         }
-        let command = quoted(spec, words);
+        let command = quoted(name, words);
         match self.budget.try_take(LINE_OVERHEAD_LEN + command.len()) {
             Some(permit) => attempt.commands.push((command, permit)),
             None => attempt.is_cut = true,
         }
     }
 
-    pub(crate) fn end_attempt(&self, answer: &Answer) {
+    pub(crate) fn end_attempt(&self, answer: &Result<Reply, Failure>) {
         lock(&self.attempt).result = Some(answer.as_ref().map(drop).map_err(Failure::clone));
     }
 
@@ -161,10 +163,10 @@ fn has_run(failure: Option<&Failure>) -> bool {
 }
 
 /// The words of a command, each after a space.
-fn quoted(spec: &Spec, words: &[Bytes]) -> String {
+fn quoted(name: &str, words: &[Bytes]) -> String {
     let mut line = String::new();
     let mut len_left = SHOWN_LEN_MAX;
-    for word in redacted(spec.name, words) {
+    for word in redacted(name, words) {
         let shown = &word[..word.len().min(len_left)];
         // Redis leaves a single quote as it is.
         let escaped = shown.escape_ascii().to_string().replace("\\'", "'");

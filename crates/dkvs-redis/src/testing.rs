@@ -23,6 +23,7 @@ use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::command_stats::CommandStats;
+use crate::commands::forwarding::ScriptCall;
 use crate::commands::table;
 use crate::config::Config;
 pub use crate::connection::transport::ByteStream;
@@ -30,7 +31,7 @@ use crate::connection::transport::Transport;
 use crate::front_end::FrontEnd;
 use crate::listener::{Accepted, serve_all};
 use crate::pubsub::Subscriptions;
-use crate::scripts::{Invocation, ScriptCall};
+use crate::scripts::Invocation;
 
 /// The stack that [`run_script`] needs.
 pub const STACK_LEN: usize = dkvs_commands::transaction::STACK_LEN;

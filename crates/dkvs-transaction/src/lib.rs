@@ -1,7 +1,8 @@
 //! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
-//! A register has one queue here, and one [`attempt`] under way. The queued transactions run in order on its working
-//! copy, as a batch, and share its commit. So many connections on a hot key neither conflict nor each wait for a sync.
+//! A register has one queue here, and one [attempt](dkvs_driver::attempt) under way. The queued transactions run in
+//! order on its working copy, as a batch, and share its commit. So many connections on a hot key neither conflict nor
+//! each wait for a sync.
 //!
 //! ```text
 //!   queue ──> step ──> attempt: read, run, commit ──> repeat? ──┬──> reply
@@ -14,14 +15,13 @@
 //! | queued | `queue/`, as one of the [`jobs`] of a transaction |
 //! | forwarded | `forwarding/`, if several front ends write its bundle at once |
 //! | run | `step/run.rs`, as part of a batch (`batch.rs`), perhaps early (`step/ahead.rs`), or alone (`long_step/`) |
-//! | committed | `step/commit.rs`, through `attempt/commit.rs`; `step/undecided.rs` if the outcome is unknown |
+//! | committed | `step/commit.rs`, through the attempt; `step/undecided.rs` if the outcome is unknown |
 //! | repeated | `step/mod.rs`, as the table in `step/repeat.rs` decides |
 //!
-//! The Redis front end calls [`Transactions`], and is called back through its [`hooks`]. The client library uses only
-//! [`attempt`]. [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
+//! The Redis front end calls [`Transactions`], and is called back through its [`hooks`].
+//! [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
 
 // The life of a transaction.
-pub mod attempt;
 mod batch;
 mod forwarding;
 pub mod jobs;

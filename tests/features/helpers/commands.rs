@@ -7,8 +7,8 @@ use dkvs_commands::{Class, Command, Reply};
 use dkvs_driver::error::Error;
 use dkvs_driver::register::{Changed, RegisterDriver};
 
-use dkvs_transaction::attempt::RegisterTransaction;
-use dkvs_transaction::attempt::forecast::Forecast;
+use dkvs_driver::attempt::RegisterTransaction;
+use dkvs_driver::attempt::forecast::Forecast;
 
 /// Runs a command as a Redis client would: as a transaction if its reply may be long, and otherwise at the owners.
 pub(crate) async fn run_command(

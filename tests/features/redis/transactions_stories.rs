@@ -6,10 +6,10 @@ use bytes::Bytes;
 use dkvs::Register;
 use dkvs_commands::Command;
 use dkvs_commands::transaction::Changes;
+use dkvs_driver::attempt::RegisterTransaction;
+use dkvs_driver::attempt::forecast::Forecast;
 use dkvs_driver::register::RegisterSnapshot;
 use dkvs_testkit::network::Link;
-use dkvs_transaction::attempt::RegisterTransaction;
-use dkvs_transaction::attempt::forecast::Forecast;
 use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::{play, set_clock_error, value};

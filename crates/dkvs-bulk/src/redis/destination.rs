@@ -7,11 +7,11 @@ use dkvs::Bytes;
 use futures::{StreamExt, stream};
 
 use super::routes::Route;
-use super::single_keys::{CopyJob, settle_extra};
+use super::single_keys::{Access, CopyJob, settle_extra};
 use crate::bundle::{BundleCollector, Difference, IncomingBundle};
 use crate::cluster::{Cluster, Pipeline};
 use crate::error::Error;
-use crate::large::{ImportedKey, Keep, Likeness};
+use crate::large::{ImportedKey, Keep};
 use crate::terminal::{counted, key_text};
 
 /// The single keys in flight that Redis lacks.
@@ -23,15 +23,6 @@ pub(super) struct Destination<'a> {
     access: Access,
     collector: Option<BundleCollector>,
     pub(super) effects: Effects,
-}
-
-/// What may happen to the keys of the cluster.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
-    Compare,
-    Add,
-    /// They may also be overwritten and deleted.
-    Replace,
 }
 
 /// How the keys of the cluster have differed from those of Redis.
@@ -94,12 +85,6 @@ impl<'a> Destination<'a> {
     pub(super) async fn collected(&mut self) -> Result<Option<IncomingBundle>, Error> {
         let Some(collector) = self.collector.take() else { return Ok(None) };
         Ok(Some(collector.finish().await?))
-    }
-}
-
-impl Access {
-    pub(super) fn likeness(self) -> Likeness {
-        if self == Self::Compare { Likeness::Settled } else { Likeness::Moved }
     }
 }
 

@@ -12,11 +12,12 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::destination::{Access, Destination};
+use super::destination::Destination;
 use super::import::{Copied, Import};
 use super::lag::Lag;
 use super::listener::Names;
 use super::sides::Sides;
+use super::single_keys::Access;
 use super::stock::Stock;
 use super::witness::{Suspects, Witness};
 use crate::bundle::{self, Difference, OutgoingBundle};

@@ -14,10 +14,11 @@ use tokio::time::sleep;
 
 use super::caveats;
 use super::connection::RedisServer;
-use super::destination::{Access, Destination, Effects};
+use super::destination::{Destination, Effects};
 use super::proof::{self, QUIET_TIME, compare_bundle};
 use super::routes::Route;
 use super::sides::Sides;
+use super::single_keys::Access;
 use super::sources::Sources;
 use super::stock::Stock;
 use super::witness::{Suspects, Witness};

@@ -9,10 +9,11 @@
 
 use std::time::Duration;
 
-use super::destination::{Access, Destination, Effects};
+use super::destination::{Destination, Effects};
 use super::listener::Names;
 use super::routes::Route;
 use super::sides::Sides;
+use super::single_keys::Access;
 use crate::bundle::{self, IncomingBundle, OutgoingBundle};
 use crate::cluster::Cluster;
 use crate::error::Error;

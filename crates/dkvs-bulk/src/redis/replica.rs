@@ -4,20 +4,12 @@
 //! master is asked for its place in the replication stream, and the replica must then reach that place.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
 
 use dkvs_resp::Reply;
-use tokio::time::sleep;
 
 use super::connection::Redis;
 use super::info::Info;
-use super::source::Source;
 use crate::error::Error;
-
-/// How long a replica may take to reach its master's place.
-const LAG_MAX: Duration = Duration::from_secs(10);
-
-const POLL_PAUSE: Duration = Duration::from_millis(5);
 
 /// The longest chain of replicas of replicas.
 const HOPS_MAX: usize = 8;
@@ -47,50 +39,21 @@ pub(super) fn master_of(replica: &Info) -> String {
     format!("{}:{}", replica.text("master_host").unwrap_or("?"), replica.text("master_port").unwrap_or("?"))
 }
 
-/// Waits until a replica has all writes that its master has acknowledged so far. The source must be refreshed.
-pub(super) async fn await_current(source: &mut Source) -> Result<(), Error> {
-    let known = source.master.take();
-    if !source.latest.is_replica() {
-        return Ok(());
-    }
-    let unproved = |source: &Source, reason: &str| {
-        let master = master_of(&source.latest);
-        source
-            .redis
-            .peer
-            .failed(&format!("it is a replica that may lack writes, so use its master {master}: {reason}"))
-    };
-    let master = match Master::ask(known, source).await {
-        Err(Error::Redis(reason)) => return Err(unproved(source, &reason)),
-        asked => asked?,
-    };
-    let begun = Instant::now();
-    while !master.is_reached_by(&source.latest) {
-        if begun.elapsed() > LAG_MAX {
-            return Err(unproved(source, &format!("it has not caught up in {} s", LAG_MAX.as_secs())));
-        }
-        sleep(POLL_PAUSE).await;
-        source.refresh().await?;
-    }
-    source.master = Some(master);
-    Ok(())
-}
-
 impl Master {
     /// Asks the `known` master again, or else the one that the replica names now, with the same login.
-    async fn ask(known: Option<Self>, replica: &Source) -> Result<Self, Error> {
+    pub(super) async fn ask(known: Option<Self>, replica: &Redis, latest: &Info) -> Result<Self, Error> {
         if let Some(Self { redis, .. }) = known
             && let Ok(info) = Info::of(&redis, "default").await
             && !info.is_replica()
-            && info.text("master_replid") == replica.latest.text("master_replid")
+            && info.text("master_replid") == latest.text("master_replid")
         {
             return Ok(Self { redis, info });
         }
-        let mut below = replica.latest.clone();
+        let mut below = latest.clone();
         for _ in 0..HOPS_MAX {
             let port = below.text("master_port").and_then(|port| port.parse().ok());
             let Some((host, port)) = below.text("master_host").zip(port) else { break };
-            let redis = replica.redis.server().at(host, port).connect().await?;
+            let redis = replica.server().at(host, port).connect().await?;
             let info = Info::of(&redis, "default").await?;
             if info.text("role") == Some("master") {
                 return Ok(Self { redis, info });
@@ -100,7 +63,7 @@ impl Master {
         Err(Error::Redis("INFO does not lead to it".into()))
     }
 
-    fn is_reached_by(&self, replica: &Info) -> bool {
+    pub(super) fn is_reached_by(&self, replica: &Info) -> bool {
         let places = replica.number("slave_repl_offset").zip(self.info.number("master_repl_offset"));
         replica.text("master_link_status") == Some("up")
             && replica.text("master_replid") == self.info.text("master_replid")

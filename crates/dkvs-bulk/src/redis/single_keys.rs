@@ -5,12 +5,26 @@ use dkvs::{Bytes, Got, WallMs};
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
 
-use super::destination::Access;
 use crate::bundle::{Difference, Summary};
 use crate::cluster::{Cluster, KeyJob, has_live, put, put_in_run, set, set_in_run};
 use crate::error::Error;
 use crate::format::{Content, Sibling};
 use crate::large::{Fingerprint, ImportedKey, Likeness, Payload, download};
+
+/// What may happen to the keys of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Compare,
+    Add,
+    /// They may also be overwritten and deleted.
+    Replace,
+}
+
+impl Access {
+    pub(super) fn likeness(self) -> Likeness {
+        if self == Self::Compare { Likeness::Settled } else { Likeness::Moved }
+    }
+}
 
 /// Copies one Redis key to the quorum keys, or to the registers of `db`.
 pub(super) struct CopyJob {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use dkvs::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 use tokio::time::timeout;
 
 use super::budget::{Budget, FREE_MIN, WINDOW_LEN_MIN};
@@ -17,6 +18,11 @@ use super::info::{Info, Settings};
 use super::peer::Transient;
 use super::replica::{self, Master};
 use crate::error::Error;
+
+/// How long a replica may take to reach its master's place.
+const LAG_MAX: Duration = Duration::from_secs(10);
+
+const POLL_PAUSE: Duration = Duration::from_millis(5);
 
 /// The interval of keep-alive pings. The shortest idle `timeout` that Redis can have is a second.
 const PING_EVERY: Duration = Duration::from_millis(500);
@@ -207,4 +213,33 @@ impl Source {
             .peer
             .failed("it has restarted, or another server has its address, so keys could be missed"))
     }
+}
+
+/// Waits until a replica has all writes that its master has acknowledged so far. The source must be refreshed.
+pub(super) async fn await_current(source: &mut Source) -> Result<(), Error> {
+    let known = source.master.take();
+    if !source.latest.is_replica() {
+        return Ok(());
+    }
+    let unproved = |source: &Source, reason: &str| {
+        let master = replica::master_of(&source.latest);
+        source
+            .redis
+            .peer
+            .failed(&format!("it is a replica that may lack writes, so use its master {master}: {reason}"))
+    };
+    let master = match Master::ask(known, &source.redis, &source.latest).await {
+        Err(Error::Redis(reason)) => return Err(unproved(source, &reason)),
+        asked => asked?,
+    };
+    let begun = Instant::now();
+    while !master.is_reached_by(&source.latest) {
+        if begun.elapsed() > LAG_MAX {
+            return Err(unproved(source, &format!("it has not caught up in {} s", LAG_MAX.as_secs())));
+        }
+        sleep(POLL_PAUSE).await;
+        source.refresh().await?;
+    }
+    source.master = Some(master);
+    Ok(())
 }

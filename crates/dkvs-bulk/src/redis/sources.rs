@@ -7,8 +7,8 @@ use dkvs_resp::Reply;
 
 use super::connection::{Redis, RedisServer};
 use super::info::Info;
-use super::replica::await_current;
 use super::source::Source;
+use super::source::await_current;
 use super::topology::Topology;
 use crate::error::Error;
 

@@ -1,8 +1,8 @@
 //! What Redis front ends ask each other about pub/sub, from protocol 20 on.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::front_end::{Published, Topic};
 use crate::wire;
 
 /// A request about pub/sub. Unless it says otherwise, the answer has a count for each of its posts or topics.
@@ -62,4 +62,39 @@ pub struct Standing {
     pub age_ms: u64,
     /// Whether it has gaps that the caller has not acknowledged.
     pub has_gaps: bool,
+}
+
+/// A pub/sub message.
+///
+/// In `FrontEndAsk::Publish` and `FrontEndAsk::Spread`, one whose topic is a pattern is a *gap*: it says that
+/// messages are lost on the channels that begin with its name. Its payload is the age of the last one in milliseconds, as
+/// a big-endian `u64`. With the greatest age it concerns nobody, and its name is an encoded [`ChannelAsk`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Published {
+    /// The message's channel.
+    pub topic: Topic,
+    /// Any bytes.
+    #[serde(with = "wire::bytes")]
+    pub payload: Bytes,
+}
+
+/// What a client can subscribe to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Topic {
+    /// The namespace.
+    pub kind: TopicKind,
+    /// Any bytes.
+    #[serde(with = "wire::bytes")]
+    pub name: Bytes,
+}
+
+/// The namespaces of topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum TopicKind {
+    /// `SUBSCRIBE` and `PUBLISH`.
+    Channel,
+    /// `PSUBSCRIBE`: the channels that match a glob pattern.
+    Pattern,
+    /// `SSUBSCRIBE` and `SPUBLISH`. No pattern matches these channels.
+    Shard,
 }

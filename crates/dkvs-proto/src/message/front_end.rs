@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::activity::FrontEndActivity;
 use super::channels::{ChannelAsk, Standing};
+pub use super::channels::{Published, Topic, TopicKind};
 use crate::twins::twins;
 use crate::wire;
 
@@ -229,39 +230,4 @@ pub struct HeldUpDatabase {
     pub db: u8,
     /// The time since the first of them has left, in milliseconds.
     pub age_ms: u64,
-}
-
-/// A pub/sub message.
-///
-/// In [`FrontEndAsk::Publish`] and [`FrontEndAsk::Spread`], one whose topic is a pattern is a *gap*: it says that
-/// messages are lost on the channels that begin with its name. Its payload is the age of the last one in milliseconds, as
-/// a big-endian `u64`. With the greatest age it concerns nobody, and its name is an encoded [`ChannelAsk`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Published {
-    /// The message's channel.
-    pub topic: Topic,
-    /// Any bytes.
-    #[serde(with = "wire::bytes")]
-    pub payload: Bytes,
-}
-
-/// What a client can subscribe to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Topic {
-    /// The namespace.
-    pub kind: TopicKind,
-    /// Any bytes.
-    #[serde(with = "wire::bytes")]
-    pub name: Bytes,
-}
-
-/// The namespaces of topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum TopicKind {
-    /// `SUBSCRIBE` and `PUBLISH`.
-    Channel,
-    /// `PSUBSCRIBE`: the channels that match a glob pattern.
-    Pattern,
-    /// `SSUBSCRIBE` and `SPUBLISH`. No pattern matches these channels.
-    Shard,
 }

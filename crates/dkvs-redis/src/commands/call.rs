@@ -14,7 +14,6 @@ use dkvs_transaction::reply_budget::values_len_max;
 use smallvec::SmallVec;
 
 use super::forwarding::ForwardedProcedure;
-use super::lookup::checked;
 use super::plan::{KeyOperation, Plan};
 use super::spec::{Answer, CallContext, Spec};
 use crate::session::Session;
@@ -25,7 +24,7 @@ const QUICK_WORDS_MAX: usize = 16;
 
 /// A command as a procedure. It keeps the command's words, because a transaction may run several times and each attempt
 /// must parse them into a new [`Plan`].
-pub(super) struct Call {
+pub(crate) struct Call {
     spec: &'static Spec,
     words: Vec<Bytes>,
     context: CallContext,
@@ -40,10 +39,9 @@ impl Call {
         Self { spec, words: words.to_vec(), context }
     }
 
-    /// The call that another front end has forwarded. `None` if the words are no command.
-    pub(super) fn of_words(words: Vec<Bytes>, context: CallContext) -> Option<Self> {
-        words.first()?;
-        Some(Self { spec: checked(&words).ok()?, words, context })
+    /// The call that another front end has forwarded.
+    pub(crate) fn forwarded(spec: &'static Spec, words: Vec<Bytes>, context: CallContext) -> Self {
+        Self { spec, words, context }
     }
 }
 

@@ -16,6 +16,8 @@
 
 pub(crate) mod lookup;
 
+pub(crate) mod limit;
+
 pub(crate) mod missing;
 
 pub(crate) mod hits;

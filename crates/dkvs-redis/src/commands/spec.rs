@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::plan::Plan;
+use crate::monitors::Ended;
 use crate::peers::drain::WhileDraining;
 use crate::session::{Caller, FlushRight, Session};
 
@@ -323,6 +324,11 @@ impl Spec {
             ))),
             None | Some(_) => Ok(()),
         }
+    }
+
+    /// What monitors see of a call.
+    pub(crate) fn ended<'a>(&self, words: &'a [Bytes], failure: Option<&'a Failure>) -> Ended<'a> {
+        Ended { name: self.name, flags: self.flags.names, words, failure, transcript: None }
     }
 
     /// The operation under which the metrics record the command. `None` if it neither reads nor writes keys.

@@ -110,7 +110,7 @@ impl Connection {
             monitors.show(
                 &self.session.client,
                 self.session.caller.db,
-                Ended { spec, words, failure, transcript },
+                Ended { transcript, ..spec.ended(words, failure) },
             );
         }
     }

@@ -20,7 +20,7 @@ use crate::commands::job::RegisterJob;
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Access, Answer, Execution, Handler, Spec};
 use crate::commands::table::COMMANDS;
-use crate::commands::{merging, missing};
+use crate::commands::{limit, merging, missing};
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
 use crate::keyspace::databases::keyspace_in;
@@ -103,7 +103,12 @@ impl Connection {
     fn admit(&self, spec: &Spec, arguments: &[Bytes]) -> Result<(), Failure> {
         spec.check(&self.session)?;
         let Some(allowed) = self.session.caller.allowed() else { return Ok(()) };
-        allowed.check(spec, self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db), arguments)
+        limit::check(
+            allowed,
+            spec,
+            self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db),
+            arguments,
+        )
     }
 
     /// Queues a command for `EXEC`, unless its database `db` would refuse it.

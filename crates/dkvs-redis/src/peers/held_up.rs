@@ -93,7 +93,7 @@ impl HeldUp {
     }
 
     /// Records the notice of another front end, unless a later one has overtaken it.
-    pub(super) fn learn(&self, notice: &HeldUpNotice) {
+    pub(crate) fn learn(&self, notice: &HeldUpNotice) {
         let now = Instant::now();
         let mut table = lock(&self.table);
         if table.heard.get(&notice.sender).is_some_and(|heard| heard.number > notice.number) {

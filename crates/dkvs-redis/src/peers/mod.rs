@@ -13,9 +13,9 @@ mod interest;
 
 mod carrier;
 
-mod older;
+pub(crate) mod older;
 
-pub(crate) mod inbox;
+pub(crate) mod answers;
 
 pub(crate) mod drain;
 
@@ -39,10 +39,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::held_up::HeldUp;
-use self::inbox::Inbox;
 pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Reach, Way};
 use crate::address::Address;
+use crate::inbox::Inbox;
 use crate::lock;
 use crate::peers::drain::Reason;
 use crate::pubsub::{Subscriptions, millis};

@@ -32,12 +32,12 @@ pub(super) fn in_protocol(features: Features, ask: ChannelAsk) -> FrontEndAsk {
 }
 
 /// The request for which a [`FrontEndAsk::Publish`] stands.
-pub(super) fn published(messages: Vec<Published>) -> ChannelAsk {
+pub(crate) fn published(messages: Vec<Published>) -> ChannelAsk {
     let enclosed = if let [message] = &messages[..] { open(message) } else { None };
     enclosed.unwrap_or_else(|| ChannelAsk::Deliver(posts(messages)))
 }
 
-pub(super) fn posts(messages: Vec<Published>) -> Vec<Post> {
+pub(crate) fn posts(messages: Vec<Published>) -> Vec<Post> {
     messages.into_iter().map(post).collect()
 }
 

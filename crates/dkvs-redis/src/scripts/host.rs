@@ -128,7 +128,7 @@ impl<'a, 'p> Host<'a, 'p> {
                 let answer = self.dispatch(spec, words)?;
                 self.counted.add(spec.name, key_lookups(spec, words, &answer));
                 if let Some(transcript) = &self.invocation.transcript {
-                    transcript.add(spec, words, answer.as_ref().err());
+                    transcript.add(spec.ended(words, answer.as_ref().err()));
                 }
                 answer
             }

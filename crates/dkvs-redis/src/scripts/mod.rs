@@ -18,8 +18,6 @@ mod reach;
 
 pub(crate) mod counts;
 
-pub(crate) mod shared;
-
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -31,24 +29,21 @@ use dkvs_commands::tree::PageLimits;
 use dkvs_lua::{Sandbox, Script};
 use dkvs_proto::message::channels::Team;
 use dkvs_proto::page::PageIds;
-use dkvs_proto::wire;
-use dkvs_resp::Version;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Procedure, Returned};
 use dkvs_transaction::machine::time;
 use dkvs_transaction::procedure_limits;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::counts::Counts;
 use self::host::Host;
 use self::reach::{Abort, Reach};
-use crate::commands::forwarding::ForwardedProcedure;
+use crate::commands::forwarding::{ForwardedProcedure, ScriptCall};
 use crate::front_end::FrontEnd;
 use crate::lock;
 use crate::monitors::Transcript;
 use crate::pubsub::Subscriptions;
-use crate::session::{Allowed, FlushRight};
+use crate::session::Allowed;
 
 /// One `EVAL`, at the front end that runs it.
 pub(crate) struct Invocation {
@@ -61,24 +56,6 @@ pub(crate) struct Invocation {
     pub(crate) run_time: Mutex<Duration>,
     /// Present if a client monitors the front end of the script's caller.
     pub(crate) transcript: Option<Box<Transcript>>,
-}
-
-/// The arguments of an `EVAL`, and what it needs of its caller.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ScriptCall {
-    #[serde(with = "wire::keys")]
-    pub(crate) keys: Vec<Bytes>,
-    #[serde(with = "wire::keys")]
-    pub(crate) arguments: Vec<Bytes>,
-    pub(crate) is_read_only: bool,
-    pub(crate) version: Version,
-    pub(crate) role: Option<Role>,
-    pub(crate) allowed: Option<Allowed>,
-    pub(crate) db: u8,
-    pub(crate) flush_right: FlushRight,
-    /// The random seed. Each attempt draws the same numbers, so that it needs the pages that were fetched for the
-    /// attempt before.
-    pub(crate) seed: u64,
 }
 
 /// How an attempt without a key has ended.

@@ -7,6 +7,7 @@ mod tracker;
 
 use std::sync::Arc;
 
+use dkvs_auth::{Credential, Role};
 use dkvs_core::keyspace::RegisterName;
 use dkvs_resp::Version;
 use dkvs_transaction::jobs::Watched;
@@ -111,5 +112,20 @@ impl Session {
     /// Whether the client must still authenticate.
     pub(crate) fn must_authenticate(&self) -> bool {
         self.caller.role.is_none() && !self.front_end().config.credentials.is_open()
+    }
+
+    /// An admin sees all connections. Any other client sees those with its own credential, which is how job queues find
+    /// their workers. The secret is not compared, so an application's connections still see each other while the cluster
+    /// key is rotated.
+    pub(crate) fn visible_clients(&self) -> Vec<Arc<Client>> {
+        let mut clients = self.front_end().clients.all();
+        let own = self.client.about().credential.clone();
+        if let Some(own) = own.filter(|own| own.role() < Role::Admin) {
+            let is_own = |other: &Credential| {
+                other.name() == own.name() && other.role() == own.role() && other.limit() == own.limit()
+            };
+            clients.retain(|client| client.about().credential.as_ref().is_some_and(is_own));
+        }
+        clients
     }
 }

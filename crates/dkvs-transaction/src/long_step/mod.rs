@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dkvs_commands::tree::{LongAttempt, StepLimits};
+use dkvs_driver::attempt::RegisterTransaction;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
@@ -29,7 +30,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use self::kill_switch::KillSwitch;
-use crate::attempt::RegisterTransaction;
 use crate::batch::{Batch, Ran};
 use crate::failure::{Failure, FailureKind};
 use crate::machine::long_worker::{Event, LongWorker};

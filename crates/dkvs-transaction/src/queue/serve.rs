@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use dkvs_commands::{Command, Reply};
 use dkvs_core::keyspace::RegisterName;
+use dkvs_driver::attempt::forecast::Forecast;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{PurgeBudget, Queue};
-use crate::attempt::forecast::Forecast;
 use crate::failure::Failure;
 use crate::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction, Watched};
 use crate::reply_budget::Charged;

@@ -7,8 +7,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use dkvs_core::keyspace::RegisterName;
-
-use crate::attempt::forecast::Forecast;
+use dkvs_driver::attempt::forecast::Forecast;
 
 const GENERATION_BYTES_MAX: usize = 8 << 20;
 

@@ -23,13 +23,13 @@ use std::sync::Arc;
 
 use dkvs_commands::Reply;
 use dkvs_commands::transaction::Changes;
+use dkvs_driver::attempt::RegisterTransaction;
 use dkvs_driver::register::RegisterSnapshot;
 use tokio::time::Instant;
 
 use self::ahead::take_ahead;
 use self::repeat::{Circumstances, Ended, Next, is_oversized, next};
 use self::run::StepRunner;
-use crate::attempt::RegisterTransaction;
 use crate::backpressure::{FETCH_SHORT, LongPermit};
 use crate::batch::{Batch, JOBS_MAX, Ran};
 use crate::failure::Failure;

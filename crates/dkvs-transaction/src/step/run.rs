@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{AttemptPages, Miss, ProcedureLimits, StepKind};
+use dkvs_driver::attempt::RegisterTransaction;
 
-use crate::attempt::RegisterTransaction;
 use crate::backpressure::LongPermit;
 use crate::batch::{Batch, Ran};
 use crate::failure::Failure;

@@ -10,10 +10,10 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use dkvs_driver::Error;
+use dkvs_driver::attempt::RegisterTransaction;
 use tokio::time::{Instant, sleep};
 
 use crate::RETRY_PAUSE;
-use crate::attempt::RegisterTransaction;
 use crate::failure::{Failure, FailureKind};
 use crate::jobs::{Outcome, QueuedTransaction, Risk, Transaction};
 use crate::queue::Queue;

@@ -1,4 +1,4 @@
-//! Runs a closure on a register's value, as a [transaction](dkvs_transaction::attempt).
+//! Runs a closure on a register's value, as a [transaction](dkvs_driver::attempt).
 
 use std::future::ready;
 
@@ -6,8 +6,8 @@ use bytes::Bytes;
 use dkvs_commands::transaction::{AttemptPages, Changes};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
 use dkvs_core::register::{SHORT_STRING_LEN_MAX, STRING_LEN_MAX, Value};
-use dkvs_transaction::attempt::RegisterTransaction;
-use dkvs_transaction::attempt::forecast::Forecast;
+use dkvs_driver::attempt::RegisterTransaction;
+use dkvs_driver::attempt::forecast::Forecast;
 
 use super::{Changed, Register, RegisterError};
 

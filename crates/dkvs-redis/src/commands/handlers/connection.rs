@@ -237,7 +237,7 @@ pub(crate) fn info(session: &mut Session, arguments: &[Bytes]) -> Answer {
 /// `CLIENT LIST [TYPE type] [ID id [id …]]`
 pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
     session.client.about().request_len = request_len(arguments);
-    let mut clients = visible_clients(session);
+    let mut clients = session.visible_clients();
     match &arguments[2..] {
         [] => {}
         [option, kind] if is(option, "TYPE") => {
@@ -252,21 +252,6 @@ pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
         _ => return Err(Failure::SYNTAX),
     }
     Ok(Reply::Verbatim(clients.iter().map(|client| client.describe() + "\n").collect()))
-}
-
-/// An admin sees all connections. Any other client sees those with its own credential, which is how job queues find
-/// their workers. The secret is not compared, so an application's connections still see each other while the cluster
-/// key is rotated.
-pub(super) fn visible_clients(session: &Session) -> Vec<Arc<Client>> {
-    let mut clients = session.front_end().clients.all();
-    let own = session.client.about().credential.clone();
-    if let Some(own) = own.filter(|own| own.role() < Role::Admin) {
-        let is_own = |other: &Credential| {
-            other.name() == own.name() && other.role() == own.role() && other.limit() == own.limit()
-        };
-        clients.retain(|client| client.about().credential.as_ref().is_some_and(is_own));
-    }
-    clients
 }
 
 /// Keeps the clients of one type. There are only `normal` and `pubsub` ones here.

@@ -1,4 +1,4 @@
-//! `SCRIPT`: the cache of scripts, which all front ends [share](crate::scripts::shared). [`crate::scripts`] runs them.
+//! `SCRIPT`: the cache of scripts, which all front ends [share](crate::script_cache). [`crate::scripts`] runs them.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use dkvs_transaction::failure::{Failure, FailureKind};
 use crate::commands::spec::Running;
 use crate::commands::tasks::{each, start};
 use crate::front_end::FrontEnd;
-use crate::scripts::shared::script_of;
+use crate::script_cache::script_of;
 use crate::session::Caller;
 
 /// Longest script, in bytes.

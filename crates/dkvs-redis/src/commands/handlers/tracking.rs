@@ -10,7 +10,6 @@ use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 
-use super::connection::visible_clients;
 use crate::clients::Client;
 use crate::commands::spec::Answer;
 use crate::session::{Session, Tracker, TrackingMode};
@@ -210,7 +209,7 @@ fn prefixes_of(session: &Session) -> Vec<Bytes> {
 fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
     let id = integer(id).ok_or(Failure::NO_INTEGER)?;
     let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));
-    let is_visible = |client: &Arc<Client>| visible_clients(session).iter().any(|it| it.id == client.id);
+    let is_visible = |client: &Arc<Client>| session.visible_clients().iter().any(|it| it.id == client.id);
     let client = client.filter(|client| client.about().limit() == session.caller.limit);
     let client = client.filter(|client| session.caller.limit.is_none() || is_visible(client));
     client.ok_or(Failure::fixed("ERR The client ID you want redirect to does not exist"))

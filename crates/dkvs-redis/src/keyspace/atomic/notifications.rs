@@ -27,8 +27,8 @@ use futures::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 
 use super::Registers;
+use crate::inbox::Inbox;
 use crate::peers::Peers;
-use crate::peers::inbox::Inbox;
 use crate::tracking::{TrackedCommand, Tracking, Written};
 
 /// The recipients of notifications about changes in bundles: tracking clients, subscribers and counters.

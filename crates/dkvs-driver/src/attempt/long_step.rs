@@ -11,11 +11,6 @@ use bytes::Bytes;
 use dkvs_commands::transaction::AttemptPages;
 use dkvs_commands::tree::PageRequest;
 use dkvs_core::causal::record::OpId;
-use dkvs_driver::error::Error;
-use dkvs_driver::register::pages::reader::PageReader;
-use dkvs_driver::register::pages::upload::Receivers;
-use dkvs_driver::register::propose::Executed;
-use dkvs_driver::register::{RegisterDriver, nonsense};
 use dkvs_proto::message::register::{Action, Effect, Outcome};
 use dkvs_proto::page::{Page, PageId};
 use tokio::sync::oneshot;
@@ -23,6 +18,11 @@ use tokio::time::{Instant, timeout};
 
 use super::forecast::SnapshotSource;
 use super::{OpenAttempt, RegisterTransaction, Reservation};
+use crate::error::Error;
+use crate::register::pages::reader::PageReader;
+use crate::register::pages::upload::Receivers;
+use crate::register::propose::Executed;
+use crate::register::{RegisterDriver, nonsense};
 
 /// If this client dies, other writers wait this long. A proposer allows no more.
 const LONG_HOLD_MS: u16 = 2_000;

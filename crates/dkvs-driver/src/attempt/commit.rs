@@ -8,10 +8,6 @@ use dkvs_commands::tree::PageLimits;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::state::Stamp;
 use dkvs_core::register::{Kind, Value};
-use dkvs_driver::error::Error;
-use dkvs_driver::failure_reason::FailureReason;
-use dkvs_driver::register::id::PendingChange;
-use dkvs_driver::register::shared::ProposerHint;
 use dkvs_proto::message::register::{Action, Effect};
 use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
@@ -19,6 +15,10 @@ use tokio::time::Instant;
 
 use super::forecast::{Forecast, SnapshotSource};
 use super::{HOLD_MS, OpenAttempt, RegisterTransaction, Reservation};
+use crate::error::Error;
+use crate::failure_reason::FailureReason;
+use crate::register::id::PendingChange;
+use crate::register::shared::ProposerHint;
 
 /// The time of this many short attempts is not charged to the timeout, which should bound only the wait for the
 /// cluster.

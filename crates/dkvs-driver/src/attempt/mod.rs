@@ -8,7 +8,7 @@
 //! ```
 //! Each round is an *attempt*. The result stays in the client until the commit is decided, so a transaction
 //! takes effect only once, however long its result. The copy, a
-//! [`RegisterSnapshot`](dkvs_driver::register::RegisterSnapshot), comes from one of three sources:
+//! [`RegisterSnapshot`](crate::register::RegisterSnapshot), comes from one of three sources:
 //!
 //! | source | costs | when |
 //! |---|---|---|
@@ -38,19 +38,19 @@ mod read;
 
 use dkvs_commands::transaction::{AttemptPages, Miss, StepKind};
 use dkvs_core::register::state::Stamp;
-use dkvs_driver::error::{Error, QuorumKind};
-use dkvs_driver::register::id::PendingChange;
-use dkvs_driver::register::pages::reader::PageReader;
-use dkvs_driver::register::propose::Executed;
-use dkvs_driver::register::shared::ProposerHint;
-use dkvs_driver::register::{RegisterDriver, nonsense};
-use dkvs_driver::routing::window::WindowPermit;
 use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
 
 use self::commit::Commit;
 use self::forecast::{Forecast, SnapshotSource};
 use self::long_step::LongAttemptState;
+use crate::error::{Error, QuorumKind};
+use crate::register::id::PendingChange;
+use crate::register::pages::reader::PageReader;
+use crate::register::propose::Executed;
+use crate::register::shared::ProposerHint;
+use crate::register::{RegisterDriver, nonsense};
+use crate::routing::window::WindowPermit;
 
 /// How long the first reservation lasts. Each conflict doubles it, to at least twice the time of the attempt.
 const HOLD_MS: u16 = 100;
@@ -129,7 +129,7 @@ impl RegisterTransaction {
     }
 
     /// Whether other clients are known to write the register too.
-    pub(crate) fn is_contended(&self) -> bool {
+    pub fn is_contended(&self) -> bool {
         self.is_contended
     }
 

@@ -5,11 +5,6 @@ use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
-use dkvs_driver::error::Error;
-use dkvs_driver::register::pages::reader::PageReader;
-use dkvs_driver::register::shared::ProposerHint;
-use dkvs_driver::register::snapshot::{RegisterSnapshot, with_clock};
-use dkvs_driver::register::{RegisterDriver, nonsense};
 use dkvs_proto::message::register::{Action, Outcome};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -17,6 +12,11 @@ use tokio::time::Instant;
 use super::forecast::SnapshotSource;
 use super::long_step::{LongAttemptState, long_reservation};
 use super::{OpenAttempt, RegisterTransaction, Reservation};
+use crate::error::Error;
+use crate::register::pages::reader::PageReader;
+use crate::register::shared::ProposerHint;
+use crate::register::snapshot::{RegisterSnapshot, with_clock};
+use crate::register::{RegisterDriver, nonsense};
 
 /// A snapshot as its source returns it.
 struct Taken {
@@ -66,17 +66,17 @@ impl RegisterTransaction {
     }
 
     /// The pages of the tree that the present attempt has made, before it commits these changes.
-    pub(crate) fn pages_after(&self, changes: &Changes) -> Option<AttemptPages> {
+    pub fn pages_after(&self, changes: &Changes) -> Option<AttemptPages> {
         Some(self.attempt.as_ref()?.reader.attempt_pages().with_new_pages(changes.new_pages()))
     }
 
     /// Reads the time that a snapshot would have now.
-    pub(crate) async fn read_clock(&self) -> Result<Reading, Error> {
+    pub async fn read_clock(&self) -> Result<Reading, Error> {
         Ok(self.read_directly().await?.clock)
     }
 
     /// This client's own time. No result may depend on it.
-    pub(crate) fn own_clock(&self) -> Reading {
+    pub fn own_clock(&self) -> Reading {
         let driver = &self.register.driver;
         Reading { earliest: driver.earliest_ms(), ..Reading::anonymous(driver.wall_ms()) }
     }
