@@ -59,6 +59,11 @@ impl TestDisk {
         self.disk.lock().script.records_read
     }
 
+    /// How many pages of collections have been read by their keys.
+    pub fn page_reads(&self) -> usize {
+        self.disk.lock().script.page_reads
+    }
+
     /// Another disk with the same contents.
     pub async fn copy(&self) -> Self {
         Self::with(self.disk.lock().visible.clone())

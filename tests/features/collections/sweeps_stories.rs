@@ -17,6 +17,15 @@ use crate::helpers::redis_stage::Redis;
 use crate::helpers::register_stage::play;
 use crate::helpers::stage::{LONG, Stage, layout, play_with};
 
+/// Such pages give a sweep four marks for each level.
+const TINY: PageLimits = PageLimits {
+    flat_len_max: 0,
+    entries_max: 2,
+    collection_len_max: 1 << 30,
+    sweeps_always: true,
+    lap_len: 0,
+};
+
 /// Counts the stored pages, each of which must have all its children.
 pub(crate) fn count_whole_pages(stage: &Stage, server: char) -> usize {
     let entries = stage.disk(server).entries(Keyspace::Pages);
@@ -47,14 +56,6 @@ fn sweeps_that_follow_each_other_overlook_no_page() {
 
 #[test]
 fn a_sweep_with_few_marks_keeps_exactly_the_tree_of_a_bundle_that_changes_meanwhile() {
-    // Such pages give a sweep four marks for each level.
-    const TINY: PageLimits = PageLimits {
-        flat_len_max: 0,
-        entries_max: 2,
-        collection_len_max: 1 << 30,
-        sweeps_always: true,
-        lap_len: 0,
-    };
     let tiny_pages = |config: &mut ServerConfig| config.page_limits = TINY;
     play_with(layout(3, "ABC"), tiny_pages, async |stage| {
         let mut redis = Redis::with_page_limits(&stage.register_client(), TINY).await;
@@ -80,4 +81,32 @@ fn a_sweep_with_few_marks_keeps_exactly_the_tree_of_a_bundle_that_changes_meanwh
         let pulled = metrics.iter().find(|metric| metric.name == "collection_pulled_bytes").unwrap();
         assert!(matches!(pulled.value, Value::Counter(0.0)), "{pulled:?}");
     });
+}
+
+/// The simulator's deadline for sweeps rests on the first bound.
+#[test]
+fn a_sweep_reads_the_disk_seldom() {
+    const ENOUGH_MARKS: PageLimits = PageLimits { entries_max: 16, ..TINY };
+    for (limits, list_len, reads_per_100_pages_max) in [(TINY, 200, 200), (ENOUGH_MARKS, 3_000, 20)] {
+        let configure = move |config: &mut ServerConfig| config.page_limits = limits;
+        play_with(layout(3, "ABC"), configure, async move |stage| {
+            let mut redis = Redis::with_page_limits(&stage.register_client(), limits).await;
+            assert_eq!(redis.ask("SELECT 16").await, "+OK");
+            assert_eq!(
+                redis.ask(&format!("RPUSH list{}", " a".repeat(list_len))).await,
+                format!(":{list_len}")
+            );
+            sleep(LONG).await;
+            let pages = count_whole_pages(stage, 'A');
+            let reads_before = stage.disk('A').page_reads();
+            assert_eq!(redis.ask("LSET list 0 b").await, "+OK");
+            sleep(LONG).await;
+            let reads = stage.disk('A').page_reads() - reads_before;
+            assert_eq!(count_whole_pages(stage, 'A'), pages, "the replaced pages are swept");
+            assert!(
+                reads > 0 && 100 * reads <= reads_per_100_pages_max * pages,
+                "{reads} reads, {pages} pages"
+            );
+        });
+    }
 }
