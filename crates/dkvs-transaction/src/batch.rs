@@ -13,6 +13,7 @@
 //! limit. Any other runs again, as the first of the next batch. The same holds if a bundle is full, but has expired
 //! keys or may evict some. Those keys are deleted ([purged](crate::purge)) first.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,6 +97,48 @@ pub(crate) struct Ahead {
     pub(crate) ran: JoinHandle<Option<Ran>>,
 }
 
+/// What the transactions of a batch have done so far.
+struct Progress {
+    start: Instant,
+    /// Whether the bundle has expired keys that are not purged yet.
+    has_due_keys: bool,
+    has_used_time: bool,
+    outcomes: Vec<Outcome>,
+    receipts: Receipts,
+    effect: Option<Effect>,
+    jobs: usize,
+    replies_len: usize,
+}
+
+impl Progress {
+    fn record(&mut self, transaction: &Transaction, outcome: Outcome) {
+        if let Ok(applied) = &outcome {
+            // A transaction's *effect* is its kind of write, by which a nearly full disk admits or refuses it. A batch
+            // has the effect that is refused first. Popped elements that are being put back exist nowhere else, so
+            // their write is admitted at least as long as `Job`, the effect of a worker that drains a queue.
+            let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
+            self.effect = self.effect.max(applied.effect.min(Some(effect_max)));
+            self.replies_len += applied.replies_len;
+        }
+        self.jobs += transaction.jobs.len();
+        self.outcomes.push(outcome);
+    }
+
+    fn is_full(&self) -> bool {
+        self.jobs >= JOBS_MAX || self.replies_len >= REPLIES_LEN_MAX || self.start.elapsed() >= TIME_MAX
+    }
+}
+
+/// Why a batch takes no further transaction.
+enum Stop {
+    /// The transaction at hand has left no trace, and runs in the next batch.
+    PutOff,
+    /// The batch has reached a limit with this transaction.
+    Full,
+    /// The first transaction exceeds the limits of any batch, and becomes a long step.
+    Oversized(Failure),
+}
+
 impl Batch {
     /// Runs the batch. The inner error is a limit that the changes exceed together.
     pub(crate) fn run(&self, pages: &AttemptPages) -> Result<Result<Ran, CommandError>, Miss> {
@@ -110,64 +153,63 @@ impl Batch {
             copy.limit_log_to_cache(usize::try_from(len).unwrap_or(usize::MAX));
         }
         let has_due_keys = self.purges && self.purge(&mut copy);
-        let mut has_used_time = has_due_keys;
-        let start = Instant::now();
-        let mut outcomes = Vec::new();
-        let mut receipts = Receipts::default();
-        let mut effect = None;
-        let mut jobs = 0;
-        let mut replies_len = 0;
-        for (index, transaction) in self.transactions.iter().enumerate() {
-            let is_latecomer = index >= self.older_len;
-            // If the older transactions only read, they must not wait for a latecomer's write.
-            if is_latecomer && self.older_len > 0 && !copy.is_changed() && !copy.has_missed() {
-                break;
+        let mut progress = Progress {
+            start: Instant::now(),
+            has_due_keys,
+            has_used_time: has_due_keys,
+            outcomes: Vec::new(),
+            receipts: Receipts::default(),
+            effect: None,
+            jobs: 0,
+            replies_len: 0,
+        };
+        match (0..self.transactions.len()).try_for_each(|index| self.add(index, &mut copy, &mut progress)) {
+            // A long step fetches what it needs, so the pages that this attempt has missed do not matter.
+            Break(Stop::Oversized(failure)) => Ok(Ok(self.failed(failure))),
+            Break(Stop::PutOff | Stop::Full) | Continue(()) => self.finish(copy, progress),
+        }
+    }
+
+    /// Runs one more transaction.
+    fn add(&self, index: usize, copy: &mut WorkingCopy<'_>, progress: &mut Progress) -> ControlFlow<Stop> {
+        let transaction = &self.transactions[index];
+        let is_latecomer = index >= self.older_len;
+        // If the older transactions only read, they must not wait for a latecomer's write.
+        if is_latecomer && self.older_len > 0 && !copy.is_changed() && !copy.has_missed() {
+            return Break(Stop::PutOff);
+        }
+        copy.savepoint();
+        copy.track_reads(transaction.tracked.as_ref().filter(|tracked| tracked.is_cached()).map(|_| index));
+        copy.track_own_writes(transaction.no_loop().map(|_| index));
+        let outcome = progress.receipts.run(transaction, copy, |copy| self.run_one(transaction, copy));
+        let uses_time = copy.take_time_use();
+        progress.has_used_time |= uses_time;
+        if index >= self.timed_len && uses_time {
+            copy.roll_back();
+            return Break(Stop::PutOff);
+        }
+        let mut needs_purge = false;
+        if let Err(failure) = &outcome {
+            if index == 0 && failure.kind() == FailureKind::Oversized && self.may_become_long {
+                return Break(Stop::Oversized(failure.clone()));
             }
-            copy.savepoint();
-            copy.track_reads(
-                transaction.tracked.as_ref().filter(|tracked| tracked.is_cached()).map(|_| index),
-            );
-            copy.track_own_writes(transaction.no_loop().map(|_| index));
-            let outcome = receipts.run(transaction, &mut copy, |copy| self.run_one(transaction, copy));
-            let uses_time = copy.take_time_use();
-            has_used_time |= uses_time;
-            if index >= self.timed_len && uses_time {
-                copy.roll_back();
-                break;
-            }
-            let mut needs_purge = false;
-            if let Err(failure) = &outcome {
-                // A long step fetches what it needs, so the pages that this attempt has missed do not matter.
-                if index == 0 && failure.kind() == FailureKind::Oversized && self.may_become_long {
-                    return Ok(Ok(self.failed(failure.clone())));
-                }
-                copy.roll_back();
-                needs_purge =
-                    (has_due_keys || self.cache_len.is_some()) && failure.kind() == FailureKind::BundleFull;
-                if index > 0 && (failure.is_limit() || needs_purge) && !copy.has_missed() {
-                    break;
-                }
-            }
-            if let Ok(applied) = &outcome {
-                // A transaction's *effect* is its kind of write, by which a nearly full disk admits or refuses it. A
-                // batch has the effect that is refused first. Popped elements that are being put back exist nowhere
-                // else, so their write is admitted at least as long as `Job`, the effect of a worker that drains a
-                // queue.
-                let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
-                effect = effect.max(applied.effect.min(Some(effect_max)));
-                replies_len += applied.replies_len;
-            }
-            jobs += transaction.jobs.len();
-            outcomes.push(outcome);
-            if needs_purge
-                || jobs >= JOBS_MAX
-                || replies_len >= REPLIES_LEN_MAX
-                || copy.is_full()
-                || start.elapsed() >= TIME_MAX
-            {
-                break;
+            copy.roll_back();
+            let can_purge = progress.has_due_keys || self.cache_len.is_some();
+            needs_purge = can_purge && failure.kind() == FailureKind::BundleFull;
+            if index > 0 && (failure.is_limit() || needs_purge) && !copy.has_missed() {
+                return Break(Stop::PutOff);
             }
         }
+        progress.record(transaction, outcome);
+        if needs_purge || copy.is_full() || progress.is_full() { Break(Stop::Full) } else { Continue(()) }
+    }
+
+    fn finish(
+        &self,
+        mut copy: WorkingCopy<'_>,
+        progress: Progress,
+    ) -> Result<Result<Ran, CommandError>, Miss> {
+        let Progress { has_used_time, mut outcomes, receipts, effect, .. } = progress;
         if let Err(error) = receipts.write(&self.transactions, &mut outcomes, &mut copy) {
             return copy.discard().map(|()| Err(error));
         }
