@@ -20,7 +20,7 @@ import { states } from './watch.js';
 
 const READ_OPTIONS = ['n', 'r', 'scope', 'sloppy', 'after', 'latest', 'signal'] as const;
 
-/** A longer context may not fit a URL, so it goes into the header. Older servers refuse that. */
+/** A longer context may not fit a URL, so it goes into the header. */
 const AFTER_LEN_MAX = 16_384;
 
 /** The calls on a single quorum key, or a single item. */

@@ -21,7 +21,7 @@ STATES = (200, 300, 404, 409)
 """The statuses that tell the state of a key. Servers before 0.6.0 list siblings in a 300, and later ones in a 409."""
 
 AFTER_LEN_MAX = 16_384
-"""A longer context may not fit a URL, so it goes into the header. Older servers refuse that."""
+"""A longer context may not fit a URL, so it goes into the header."""
 
 
 class Options(TypedDict, total=False):

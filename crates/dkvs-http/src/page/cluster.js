@@ -151,8 +151,7 @@ function showRegisters(reports, hasRegisters, db0, stopped) {
     ...[...refused].map(([reason, counts]) => row('Refused', `${some(most(counts)).join(' · ')}. ${cures[reason]}`, true)));
 }
 
-/** During an upgrade, a proxy may bring the status of an older server, which lacks `bundles`. */
-function showCluster({ servers: all, change, has_registers: hasRegisters, redis_db0: db0, datacenters, datacenter, bundles = [] }) {
+function showCluster({ servers: all, change, has_registers: hasRegisters, redis_db0: db0, datacenters, datacenter, bundles }) {
   const reports = all.filter(report => servers.has(report.server));
   const now = reports.map(report => showServer(report.server, report, reports, bundles)).filter(Boolean);
   const reads = sum(now, server => server.reads), writes = sum(now, server => server.writes);

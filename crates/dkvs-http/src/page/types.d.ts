@@ -11,8 +11,8 @@ type Child = Node | string;
 interface Overview {
   redis_db0: string | null;
   databases: { db: number; keys: number }[] | null;
-  /** A credential without a limit has `null`. An older server leaves the field out. */
-  allowed?: number[] | null;
+  /** A credential without a limit has `null`. */
+  allowed: number[] | null;
 }
 
 interface Summary {
