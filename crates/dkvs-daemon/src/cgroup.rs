@@ -9,6 +9,8 @@
 //!   /ecs/task       1 GiB      hidden; version 1 tells its limit in memory.stat, and version 2 does not
 //!   /ecs/task/app   no limit   mounted at /sys/fs/cgroup
 //! ```
+//!
+//! The crate `procfs` reads no limits of cgroups, and does not decode the escapes in the paths of mounts.
 
 use std::path::{Path, PathBuf};
 

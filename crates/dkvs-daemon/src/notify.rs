@@ -1,6 +1,7 @@
 //! Reports the server's state to systemd, for a unit with `Type=notify`. See sd_notify(3).
 //!
 //! Without `NOTIFY_SOCKET` nothing is sent. A failed notification is logged, and never stops the server.
+//! The crate `sd-notify` has no timeout for a send, so a full socket would block the server.
 
 use std::ffi::OsStr;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

@@ -2,6 +2,9 @@
 //!
 //! A dedicated thread writes the lines. While the queue is full, new lines are dropped and counted. Before it exits,
 //! the process calls [`flush`], which gives up on a stalled reader.
+//!
+//! The crate `tracing-appender` has such a queue too. But it limits lines and not bytes, and it complains of a stalled
+//! reader on stdout, which may be the same pipe.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};

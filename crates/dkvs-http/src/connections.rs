@@ -203,7 +203,7 @@ async fn open(mut stream: Watched, tls: Option<&Tls>) -> io::Result<Stream<Watch
             return Err(io::Error::other(NOT_ENCRYPTED.reason));
         }
     }
-    Stream::open(stream, tls).await
+    dkvs_tls::open(stream, tls).await
 }
 
 /// Serves a connection from its handshake to its close.

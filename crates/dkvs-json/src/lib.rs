@@ -54,13 +54,7 @@ pub fn down(server: &dkvs::ServerName, error: String) -> impl Serialize + use<> 
 /// The text of a field whose name ends in `_hex`.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        text.push(DIGITS[usize::from(byte >> 4)].into());
-        text.push(DIGITS[usize::from(byte & 15)].into());
-    }
-    text
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 fn ms(time: Duration) -> u64 {

@@ -21,6 +21,7 @@ mod estimate;
 mod gauge;
 pub mod log_filter;
 pub mod memory;
+pub mod process;
 
 use std::fmt::Debug;
 use std::net::SocketAddr;

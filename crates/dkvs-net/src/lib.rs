@@ -25,7 +25,7 @@
 //!
 //! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `link`
 //! (connections that many calls share), `tcp` and `seal` (encryption). [`port`] has the real sockets, and [`addresses`]
-//! resolves names. [`faults`] and [`scripted`] give tests bad networks and byzantine peers.
+//! resolves names. [`scripted`] gives tests byzantine peers.
 //!
 //! There is no congestion control for UDP. A busy server applies backpressure, but a congested path shows only as loss,
 //! to which callers respond by backing off their retransmissions.
@@ -63,8 +63,6 @@ mod counters;
 pub mod port;
 
 pub mod addresses;
-
-pub mod faults;
 
 pub mod scripted;
 

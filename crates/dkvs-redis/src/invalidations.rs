@@ -1,4 +1,5 @@
-//! One connection's queue of invalidation messages, for client-side caching. A [monitor](crate::monitors) gets its lines there too.
+//! One connection's queue of invalidation messages, for client-side caching. A [monitor](crate::monitors) gets its
+//! lines there too.
 //!
 //! An invalidation must not overtake the reply that it makes stale, or the client would cache that reply forever. So
 //! each invalidation carries the number of that reply's command, and the connection dequeues it only after writing the

@@ -113,11 +113,18 @@ impl Monitors {
     fn send(&self, lines: &[String]) {
         let mut all = lock(&self.all);
         all.retain(|monitor| {
-            let Some(monitor) = monitor.upgrade().filter(|monitor| monitor.about().is_monitor) else { return false };
-            let push = |line: &String| monitor.invalidations.push(Notice::Command(line.clone()), 0, &self.undelivered);
+            let Some(monitor) = monitor.upgrade().filter(|monitor| monitor.about().is_monitor) else {
+                return false;
+            };
+            let push = |line: &String| {
+                monitor.invalidations.push(Notice::Command(line.clone()), 0, &self.undelivered)
+            };
             let is_queued = lines.iter().try_for_each(push).is_ok();
             if !is_queued {
-                tracing::warn!(client = %monitor.address, "a Redis monitor does not keep up, so its connection is closed");
+                tracing::warn!(
+                    client = %monitor.address,
+                    "a Redis monitor does not keep up, so its connection is closed"
+                );
                 monitor.closed.cancel();
             }
             is_queued

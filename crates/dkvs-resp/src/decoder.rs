@@ -9,7 +9,7 @@
 //!
 //! All per-request limits are here. After an error the framing is lost, and the connection must be closed.
 
-use std::{fmt, io};
+use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
 use dkvs_commands::integer;
@@ -64,47 +64,32 @@ struct Header {
 }
 
 /// A malformed or oversized request. The messages follow Redis's.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ProtocolError {
     /// A line, a request or a transaction is too long.
+    #[error("Protocol error: too big {0}")]
     TooBig(&'static str),
     /// The argument count is not a number, or too large.
+    #[error("Protocol error: invalid multibulk length")]
     InvalidCount,
     /// An argument's length is not a number, or out of range.
+    #[error("Protocol error: invalid bulk length")]
     InvalidLength,
     /// An unauthenticated client exceeded its limits.
+    #[error("Protocol error: unauthenticated {0} length")]
     Stranger(&'static str),
     /// An argument does not begin with `$`.
+    #[error("Protocol error: expected '$', got '{}'", char::from(*.0))]
     NoBulk(u8),
     /// A line or an argument does not end with CR LF.
+    #[error("Protocol error: expected CR LF")]
     NoEnd,
     /// An inline command has unbalanced quotes.
+    #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
     /// The connection failed.
-    Io(io::Error),
-}
-
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooBig(what) => write!(f, "Protocol error: too big {what}"),
-            Self::InvalidCount => f.write_str("Protocol error: invalid multibulk length"),
-            Self::InvalidLength => f.write_str("Protocol error: invalid bulk length"),
-            Self::Stranger(what) => write!(f, "Protocol error: unauthenticated {what} length"),
-            Self::NoBulk(byte) => write!(f, "Protocol error: expected '$', got '{}'", char::from(*byte)),
-            Self::NoEnd => f.write_str("Protocol error: expected CR LF"),
-            Self::UnbalancedQuotes => f.write_str("Protocol error: unbalanced quotes in request"),
-            Self::Io(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ProtocolError {}
-
-impl From<io::Error> for ProtocolError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 impl tokio_util::codec::Decoder for Decoder {

@@ -20,6 +20,7 @@
 pub mod background;
 mod cluster;
 mod disk;
+pub mod faults;
 #[doc(hidden)]
 pub mod many;
 #[doc(hidden)]

@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
+use crate::faults::Faults;
 use bytes::Bytes;
 use dkvs::ServerName;
 use dkvs::servers::ServerEntry;
 use dkvs_cluster::ServerConfig;
 use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
-use dkvs_net::faults::Faults;
 
 /// The properties of a cluster.
 #[derive(Clone, Debug)]

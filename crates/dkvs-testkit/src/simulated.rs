@@ -9,11 +9,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use dkvs_cluster::{HostError, Server};
-use dkvs_net::faults::FaultySocket;
 use dkvs_net::{EndpointConfig, Socket};
 
 use crate::cluster::Cluster;
 use crate::cluster::host::{Host, Launch, TestServer};
+use crate::faults::FaultySocket;
 use crate::network::{Network, Port};
 use crate::plan::Plan;
 

@@ -1,7 +1,8 @@
 //! Reads a certificate's expiry date (RFC 5280, §4.1), which rustls does not expose to a server.
 
+use std::time::UNIX_EPOCH;
+
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::utc;
 
 const INTEGER: u8 = 0x02;
 const UTC_TIME: u8 = 0x17;
@@ -20,14 +21,23 @@ pub(crate) fn not_after(mut certificate: &[u8]) -> Option<WallMs> {
     let mut validity = expect(&mut fields, SEQUENCE)?;
     let _not_before = element(&mut validity)?;
     let (tag, text) = element(&mut validity)?;
-    let number = |pair: &[u8]| str::from_utf8(pair).ok()?.parse().ok();
-    let numbers: Vec<u8> = text.strip_suffix(b"Z")?.chunks(2).map(number).collect::<Option<_>>()?;
-    let (century, year, rest) = match (tag, &numbers[..]) {
-        (UTC_TIME, [year, rest @ ..]) => (if *year < 50 { 20 } else { 19 }, *year, rest),
-        (GENERALIZED_TIME, [century, year, rest @ ..]) => (*century, *year, rest),
+    let text = str::from_utf8(text).ok()?;
+    let century = match tag {
+        UTC_TIME if text < "50" => "20",
+        UTC_TIME => "19",
+        GENERALIZED_TIME => "",
         _ => return None,
     };
-    Some(utc::time_of(100 * u16::from(century) + u16::from(year), rest.try_into().ok()?))
+    time_of(&format!("{century}{text}"))
+}
+
+/// The time of a text such as `20240229120000Z`. Times before 1970 are 0.
+fn time_of(text: &str) -> Option<WallMs> {
+    let text = text.max("19700101000000Z");
+    let date = [text.get(..4)?, text.get(4..6)?, text.get(6..8)?].join("-");
+    let time = [text.get(8..10)?, text.get(10..12)?, text.get(12..)?].join(":");
+    let time = humantime::parse_rfc3339(&format!("{date}T{time}")).ok()?;
+    time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
 }
 
 /// Takes the next element if it has this tag, and returns its contents.
@@ -51,6 +61,8 @@ fn element<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
 
 #[cfg(test)]
 mod tests {
+    use dkvs_core::utc;
+
     use super::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! TLS 1.2 and 1.3 for the front ends.
 //!
 //! ```text
-//!   certificate, private key ──> Tls ──> Stream::open ──> Stream ──> front end, the same with or without TLS
+//!   certificate, private key ──> Tls ──> open ──> Stream ──> front end, the same with or without TLS
 //! ```
 //! [`Tls::read_again`] reloads the certificate while the front end is serving. Open connections are not affected.
 //!
@@ -15,12 +15,10 @@ mod files;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::task::{Context, Poll};
 
 use dkvs_core::causal::hlc::WallMs;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem;
@@ -28,6 +26,7 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 use self::files::Files;
 
@@ -136,84 +135,26 @@ impl Tls {
     }
 }
 
-/// A client's connection, with or without TLS.
-#[derive(Debug)]
-pub enum Stream<T> {
-    /// Neither encrypted nor authenticated.
-    Plain(T),
-    /// Protected by TLS.
-    Encrypted(Box<TlsStream<T>>),
-}
+/// A client's connection: plain on the left, and protected by TLS on the right.
+pub type Stream<T> = Either<T, Box<TlsStream<T>>>;
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Stream<T> {
-    /// Runs the TLS handshake if `tls` is given. There is no timeout, so the caller must set one.
-    ///
-    /// # Errors
-    /// The client speaks no TLS, or does not trust the certificate.
-    pub async fn open(stream: T, tls: Option<&Tls>) -> io::Result<Self> {
-        match tls {
-            None => Ok(Self::Plain(stream)),
-            // The handshake's future is boxed, because it is far larger than an open connection.
-            Some(tls) => Ok(Self::Encrypted(Box::new(Box::pin(tls.acceptor.accept(stream)).await?))),
-        }
-    }
-
-    /// The underlying connection.
-    pub fn get_ref(&self) -> &T {
-        match self {
-            Self::Plain(stream) => stream,
-            Self::Encrypted(stream) => stream.get_ref().0,
-        }
+/// Runs the TLS handshake if `tls` is given. There is no timeout, so the caller must set one.
+///
+/// # Errors
+/// The client speaks no TLS, or does not trust the certificate.
+pub async fn open<T: AsyncRead + AsyncWrite + Unpin>(stream: T, tls: Option<&Tls>) -> io::Result<Stream<T>> {
+    match tls {
+        None => Ok(Either::Left(stream)),
+        // The handshake's future is boxed, because it is far larger than an open connection.
+        Some(tls) => Ok(Either::Right(Box::new(Box::pin(tls.acceptor.accept(stream)).await?))),
     }
 }
 
-impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<T> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_read(cx, into),
-            Self::Encrypted(stream) => Pin::new(stream).poll_read(cx, into),
-        }
-    }
-}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<T> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Encrypted(stream) => Pin::new(stream).poll_write(cx, bytes),
-        }
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
-            Self::Encrypted(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        match self {
-            Self::Plain(stream) => stream.is_write_vectored(),
-            Self::Encrypted(stream) => stream.is_write_vectored(),
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Encrypted(stream) => Pin::new(stream).poll_flush(cx),
-        }
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Encrypted(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
+/// The connection below any TLS.
+pub fn transport<T>(stream: &Stream<T>) -> &T {
+    match stream {
+        Either::Left(stream) => stream,
+        Either::Right(stream) => stream.get_ref().0,
     }
 }
 

@@ -180,9 +180,9 @@ async fn text_in_any_collection_has_a_line_for_each_line() {
     let keys = store_in_collections(&mut site, &trace).await;
     let page = &mut site.page();
     // For each line of the first such value, this finds the height at which it stands.
-    let tops = "{ const value = [...$('value').querySelectorAll('.bytes')].find(view => view.textContent.includes('C:')); \
-         value.scrollIntoView(); const texts = document.createTreeWalker(value, NodeFilter.SHOW_TEXT); \
-         const tops = []; const letter = new Range(); \
+    let tops = "{ const value = [...$('value').querySelectorAll('.bytes')].find(view => \
+         view.textContent.includes('C:')); value.scrollIntoView(); const texts = document.createTreeWalker(value, \
+         NodeFilter.SHOW_TEXT); const tops = []; const letter = new Range(); \
          while (texts.nextNode()) for (const { index } of texts.currentNode.data.matchAll(/C:/g)) { \
          letter.setStart(texts.currentNode, index); letter.setEnd(texts.currentNode, index + 1); \
          tops.push(Math.round(letter.getBoundingClientRect().top)) } tops }";

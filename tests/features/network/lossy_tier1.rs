@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::ClientConfig;
-use dkvs_net::faults::Faults;
+use dkvs_testkit::faults::Faults;
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::ClientConfig;
-use dkvs_net::faults::Faults;
+use dkvs_testkit::faults::Faults;
 use dkvs_tests::{Cluster, PATIENCE, Plan};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dkvs::{Health, HealthState};
 use dkvs_metrics::{Metric, Source};
-use dkvs_net::faults::Faults;
 use dkvs_redis::Config;
+use dkvs_testkit::faults::Faults;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use futures::future::join_all;

@@ -8,11 +8,11 @@ use dkvs::{Client, ClientConfig, Error, Liveness, Peer, QuorumKind, Ring, Server
 use dkvs_auth::Keys;
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
-use dkvs_net::faults::Faults;
 use dkvs_net::scripted::{Heard, Scripted};
 use dkvs_proto::frame::Frame;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::{Answer, Refusal};
+use dkvs_testkit::faults::Faults;
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually, name};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;

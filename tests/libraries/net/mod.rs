@@ -23,7 +23,6 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
-use dkvs_net::faults::{Faults, FaultySocket};
 use dkvs_net::scripted::{Heard, Message, Scripted};
 use dkvs_net::{
     Answered, Arrived, CallError, CallOptions, Endpoint, EndpointConfig, Lease, Port, Responder, Server,
@@ -36,6 +35,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, ScanEntry, ScanPage}
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Put, PutBody, PutDone, Token};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::{Answer, Durability, Refusal, Request};
+use dkvs_testkit::faults::{Faults, FaultySocket};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;

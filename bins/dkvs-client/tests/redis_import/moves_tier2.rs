@@ -35,8 +35,9 @@ fn all_types_come_back_as_they_were() {
     let (Some(source), Some(target)) = (Redis::with_digests(), Redis::with_digests()) else { return };
     source.eval(
         "for _, size in ipairs({3, 3000}) do for i=1,size do local word=i..string.rep('\\255',400) \
-         redis.call('RPUSH','list'..size,word) redis.call('HSET','hash'..size,i,word) redis.call('SADD','set'..size,word) \
-         redis.call('ZADD','zset'..size,i/7,word) redis.call('XADD','stream'..size,i,'f',word) end end",
+         redis.call('RPUSH','list'..size,word) redis.call('HSET','hash'..size,i,word) \
+         redis.call('SADD','set'..size,word) redis.call('ZADD','zset'..size,i/7,word) \
+          redis.call('XADD','stream'..size,i,'f',word) end end",
     );
     for command in [
         "ZADD zset3 -inf low 1e300 high",

@@ -121,8 +121,8 @@ impl Summary {
 }
 
 impl Difference {
-    /// `None` if neither side has the key. A moved key may expire between the reads of the two sides, and then counts as
-    /// absent. `now` is the cluster's time after both reads.
+    /// `None` if neither side has the key. A moved key may expire between the reads of the two sides, and then counts
+    /// as absent. `now` is the cluster's time after both reads.
     pub(crate) fn between(
         wanted: Option<Summary>,
         found: Option<Summary>,

@@ -92,7 +92,8 @@ pub(super) enum Spooled<'a> {
 }
 
 impl BundleCollector {
-    /// `others` is the number of bundles that are collected already. Those after the first share as much memory as it has.
+    /// `others` is the number of bundles that are collected already. Those after the first share as much memory as it
+    /// has.
     pub(crate) fn new(db: u8, keep: Keep, now: WallMs, others: usize) -> Self {
         let in_memory_len_max = IN_MEMORY_LEN_MAX / if others == 0 { 1 } else { BUNDLES.len() };
         let keys = Sorter::with_memory(Some(EntryOrder::Directory), in_memory_len_max);

@@ -1,7 +1,7 @@
 //! Replaces and deletes single keys of a bundle, while clients go on with its other keys.
 //!
-//! This process then acts as a front end without clients. Each batch of keys is a transaction, and a large one a long step.
-//! The patches of an import keep its [seal](super::seal), and fail once that is broken.
+//! This process then acts as a front end without clients. Each batch of keys is a transaction, and a large one a long
+//! step. The patches of an import keep its [seal](super::seal), and fail once that is broken.
 
 use std::iter::from_fn;
 use std::sync::Arc;

@@ -13,8 +13,8 @@ static SALT: LazyLock<u64> = LazyLock::new(rand::random);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Likeness {
     Exact,
-    /// As far as a move from or to Redis can keep them. Redis has no order for the fields of a hash. Its releases differ
-    /// in the counters of a stream, and the times of its consumer groups go by the clock of each server.
+    /// As far as a move from or to Redis can keep them. Redis has no order for the fields of a hash. Its releases
+    /// differ in the counters of a stream, and the times of its consumer groups go by the clock of each server.
     Moved,
     /// The same, for a key that should have been moved already. If it is about to expire, either side may lack it.
     Settled,

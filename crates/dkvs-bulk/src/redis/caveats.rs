@@ -50,7 +50,8 @@ pub(super) fn losses(sources: &Sources, databases: &[i64], is_whole: bool) -> Ve
     for &database in databases {
         if let hashes @ 1.. = sources.sum(|info| info.hashes_with_field_expiries(database)) {
             losses.push(format!(
-                "database {database} has {} with expiries of hash fields (HEXPIRE), and such fields never expire in DKVS",
+                "database {database} has {} with expiries of hash fields (HEXPIRE), and such fields never expire in \
+                 DKVS",
                 counted(hashes, "key")
             ));
         }

@@ -1,7 +1,7 @@
 //! The database of the cluster that gets the keys of one database of Redis, or is compared with them.
 //!
-//! The keys for a bundle wait in temporary files, so that it is changed only once all are read. Any others are handled at
-//! once.
+//! The keys for a bundle wait in temporary files, so that it is changed only once all are read. Any others are handled
+//! at once.
 
 use dkvs::Bytes;
 use futures::{StreamExt, stream};

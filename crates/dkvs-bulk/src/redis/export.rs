@@ -90,7 +90,8 @@ async fn export(
         && !cluster.is_in_use(route.section).await?
     {
         return Err(Error::NotChanged(format!(
-            "database {} has no keys here, so the export would only empty that of Redis: check its number, or run FLUSHDB there",
+            "database {} has no keys here, so the export would only empty that of Redis: check its number, or run \
+             FLUSHDB there",
             route.number
         )));
     }
@@ -133,8 +134,8 @@ async fn rehearse(sides: &mut Sides<'_>, in_use: &BTreeSet<i64>) -> Result<(), E
         {
             let [needed, free] = [needed_len, free_len].map(|len| grouped(len as u64 >> 10));
             return Err(source.redis.peer.failed(&format!(
-                "the keys need about {needed} KiB there, and it would have {free} KiB free: raise its maxmemory. To try \
-                 anyway, delete its keys yourself"
+                "the keys need about {needed} KiB there, and it would have {free} KiB free: raise its maxmemory. To \
+                 try anyway, delete its keys yourself"
             )));
         }
     }
@@ -246,8 +247,8 @@ fn check_consent(source: &Source, database: i64, may_replace: bool) -> Result<()
     Err(source.redis.peer.failed(&format!("its database {database} has keys: {cure}")))
 }
 
-/// Deletes key by key, because many operators have removed `FLUSHDB`. In a rehearsal, returns the memory that each master
-/// with a limit would gain.
+/// Deletes key by key, because many operators have removed `FLUSHDB`. In a rehearsal, returns the memory that each
+/// master with a limit would gain.
 async fn delete_keys(writer: &mut Writer<'_>, databases: &BTreeSet<i64>) -> Result<Vec<usize>, Error> {
     let mut freed_lens = vec![0_usize; writer.sources.all.len()];
     for &database in databases {

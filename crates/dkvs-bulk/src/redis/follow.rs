@@ -33,8 +33,8 @@ const PATCHES_MAX: usize = 2;
 /// Rounds begin at most this often.
 const ROUND_MIN: Duration = Duration::from_millis(100);
 
-/// Redis may rest for as long as a round has read from it, up to this limit. So a large key that keeps changing does not
-/// keep Redis busy.
+/// Redis may rest for as long as a round has read from it, up to this limit. So a large key that keeps changing does
+/// not keep Redis busy.
 const REST_MAX: Duration = Duration::from_secs(1);
 
 /// How long the import tries again after Redis has failed, and its pause before each attempt.

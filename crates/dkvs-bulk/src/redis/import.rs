@@ -1,8 +1,8 @@
 //! Makes databases of the cluster equal to those of a Redis.
 //!
-//! An import succeeds only if its [proof](super::proof) finds that the cluster has what Redis has. Whatever it would lose
-//! needs `--allow-loss`, and whatever it would overwrite needs `--yes`. No bundle changes before all databases are read
-//! and compared.
+//! An import succeeds only if its [proof](super::proof) finds that the cluster has what Redis has. Whatever it would
+//! lose needs `--allow-loss`, and whatever it would overwrite needs `--yes`. No bundle changes before all databases are
+//! read and compared.
 
 use std::collections::BTreeSet;
 
@@ -274,8 +274,8 @@ impl<'a> Import<'a> {
             Some(_) => return Ok(()),
         };
         Err(Error::NotChanged(format!(
-            "{reason}, so --follow could not notice a client that writes there. Stop the application, and import without \
-             --follow"
+            "{reason}, so --follow could not notice a client that writes there. Stop the application, and import \
+             without --follow"
         )))
     }
 

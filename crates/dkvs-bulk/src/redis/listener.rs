@@ -1,7 +1,8 @@
 //! Hears the names of the keys that change in a Redis, through `CLIENT TRACKING` with broadcasts.
 //!
-//! That needs no administrator's rights, unlike replication and keyspace notifications. Messages that wait in Redis count
-//! against its memory, so a thread of its own reads them, whatever the import is doing. Many names go to a temporary file.
+//! That needs no administrator's rights, unlike replication and keyspace notifications. Messages that wait in Redis
+//! count against its memory, so a thread of its own reads them, whatever the import is doing. Many names go to a
+//! temporary file.
 
 use std::collections::HashSet;
 use std::io;
@@ -193,7 +194,8 @@ async fn listen(server: usize, redis: &Redis, heard: &Weak<Mutex<Heard>>) -> Res
     while let Some(heard) = heard.upgrade() {
         let sent = Instant::now();
         redis.exchange(&[vec!["PING"]], async |replies| read_until_pong(replies, &heard).await).await?;
-        // Redis broadcasts at the end of its event loop's turn, so a change may follow the first pong, but not the second.
+        // Redis broadcasts at the end of its event loop's turn, so a change may follow the first pong, but not the
+        // second.
         if let Some(last_sent) = last_sent.replace(sent) {
             lock(&heard).as_of[server] = last_sent;
         }

@@ -2,8 +2,8 @@
 //!
 //! A value and its expiry come from two commands, between which a client may write. The [proof](super::proof) finds
 //! that write, like any later one. A key that is too long for the budget is read in pieces, under `WATCH`, so that even
-//! an import that fails leaves no value that Redis has never had. A read is *torn* if the key has changed meanwhile, and
-//! is then repeated.
+//! an import that fails leaves no value that Redis has never had. A read is *torn* if the key has changed meanwhile,
+//! and is then repeated.
 
 use std::time::Instant;
 

@@ -86,8 +86,8 @@ impl<'a> Rebuilder<'a> {
         Ok(())
     }
 
-    /// `XCLAIM` makes only an existing entry pending. So a pending entry that was deleted or trimmed gets a *stand-in*, which
-    /// is removed in the same way at the end.
+    /// `XCLAIM` makes only an existing entry pending. So a pending entry that was deleted or trimmed gets a *stand-in*,
+    /// which is removed in the same way at the end.
     async fn rebuild_stream(&mut self, key: &Bytes, stream: &Fetched<Outgoing>) -> Result<(), Error> {
         let mut groups = Vec::new();
         let mut counters = Counters::default();

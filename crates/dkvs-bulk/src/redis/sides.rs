@@ -34,7 +34,8 @@ pub(super) struct Sides<'a> {
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) left_out: LeftOut,
-    /// The names of the keys that have changed during each attempt to read them, or must be read again for another reason.
+    /// The names of the keys that have changed during each attempt to read them, or must be read again for another
+    /// reason.
     pub(super) unsettled: BTreeSet<Bytes>,
     /// The length and the name of the longest string that was read since the last check.
     pub(super) longest: (usize, Bytes),

@@ -137,7 +137,8 @@ pub(super) fn explained(error: &io::Error, url: &RedisUrl) -> String {
     let host = &url.host;
     let reason = match refusal {
         Refusal::UnknownIssuer | Refusal::BadSignature => {
-            "comes from an authority that is not trusted; name the certificate of its authority with --cacert".into()
+            "comes from an authority that is not trusted; name the certificate of its authority with --cacert"
+                .into()
         }
         Refusal::NotValidForNameContext { presented, .. } if !presented.is_empty() => {
             // rustls words each like `DnsName("example.com")`.
@@ -146,15 +147,25 @@ pub(super) fn explained(error: &io::Error, url: &RedisUrl) -> String {
             format!("is for {names}, and not for {host}; use such a name in the URL")
         }
         Refusal::NotValidForName | Refusal::NotValidForNameContext { .. } => {
-            format!("names no host, because a common name does not count; issue one with {host} in its subjectAltName")
+            format!(
+                "names no host, because a common name does not count; issue one with {host} in its subjectAltName"
+            )
         }
-        Refusal::Expired | Refusal::ExpiredContext { .. } => "has expired; renew it, or set this machine's clock".into(),
-        Refusal::NotValidYet | Refusal::NotValidYetContext { .. } => "is not valid yet; set this machine's clock".into(),
+        Refusal::Expired | Refusal::ExpiredContext { .. } => {
+            "has expired; renew it, or set this machine's clock".into()
+        }
+        Refusal::NotValidYet | Refusal::NotValidYetContext { .. } => {
+            "is not valid yet; set this machine's clock".into()
+        }
         Refusal::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
-            "is that of an authority (CA:TRUE), and not of a server; issue one with CA:FALSE and a subjectAltName".into()
+            "is that of an authority (CA:TRUE), and not of a server; issue one with CA:FALSE and a \
+             subjectAltName"
+                .into()
         }
         Refusal::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
-            format!("is of X.509 version 1, which cannot name hosts; issue one with {host} in its subjectAltName")
+            format!(
+                "is of X.509 version 1, which cannot name hosts; issue one with {host} in its subjectAltName"
+            )
         }
         other => format!("is refused: {other}"),
     };

@@ -56,8 +56,8 @@ impl Sources {
         Ok(databases)
     }
 
-    /// The next page of a master's [scan](Source::next_page). A master may have kept stale keys of a slot that has moved
-    /// away, which are left out.
+    /// The next page of a master's [scan](Source::next_page). A master may have kept stale keys of a slot that has
+    /// moved away, which are left out.
     pub(super) async fn next_page(
         &mut self,
         server: usize,
@@ -72,8 +72,8 @@ impl Sources {
         keys.iter().filter(|key| self.topology.owner(key) == server).cloned().collect()
     }
 
-    /// Fetches the latest `INFO` of each master. Fails if keys could have been missed, because a slot or a role has moved,
-    /// or because a replica is behind.
+    /// Fetches the latest `INFO` of each master. Fails if keys could have been missed, because a slot or a role has
+    /// moved, or because a replica is behind.
     pub(super) async fn refresh(&mut self) -> Result<(), Error> {
         for (server, source) in self.all.iter_mut().enumerate() {
             source.refresh().await?;

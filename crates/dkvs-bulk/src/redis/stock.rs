@@ -60,8 +60,8 @@ impl Stock {
             return Ok(());
         }
         Err(Error::NotChanged(format!(
-            "Redis has {} where it had {}, so DKVS keeps the keys that it still has, without the last changes. If Redis \
-             should have lost them, as when a queue is worked off, import again with --yes",
+            "Redis has {} where it had {}, so DKVS keeps the keys that it still has, without the last changes. If \
+             Redis should have lost them, as when a queue is worked off, import again with --yes",
             counted(now.keys, "key"),
             grouped(had)
         )))

@@ -23,7 +23,7 @@ pub(super) fn adopt_orphans() {
 
 pub(super) fn list() -> Vec<Descendant> {
     let mut children = BTreeMap::<i32, Vec<i32>>::new();
-    for (pid, parent) in process_table().iter().filter_map(|row| running(row)) {
+    for (pid, parent) in running() {
         children.entry(parent).or_default().push(pid);
     }
     let mut found = Vec::<i32>::new();
@@ -42,32 +42,27 @@ fn describe(pid: i32) -> Option<Descendant> {
     Some(Descendant { pid: Pid::from_raw(pid)?, is_daemon: getsid(None) != Ok(session) })
 }
 
-/// The id and the parent in a row of the table. `None` for a zombie.
-fn running(row: &str) -> Option<(i32, i32)> {
-    let mut words = row.split_whitespace();
-    let pid = words.next()?.parse().ok()?;
-    words.next().filter(|state| !state.starts_with('Z'))?;
-    Some((pid, words.next()?.parse().ok()?))
-}
-
-/// A row for each process, which begins with its id, its state and its parent.
+/// The id and the parent of each process that is no zombie.
 #[cfg(target_os = "linux")]
-fn process_table() -> Vec<String> {
-    let row = |entry: std::io::Result<std::fs::DirEntry>| {
-        let entry = entry.ok()?;
-        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        // The state and the parent follow the process's name, which is in parentheses and may contain any bytes.
-        Some(format!("{pid} {}", String::from_utf8_lossy(&stat).rsplit_once(") ")?.1))
-    };
-    std::fs::read_dir("/proc").into_iter().flatten().filter_map(row).collect()
+fn running() -> Vec<(i32, i32)> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    // The links `self` and `thread-self` lead to this process again.
+    let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let stats = directories.filter_map(|entry| dkvs_metrics::process::stat_in(&entry.path()));
+    stats.filter(|stat| stat.state != 'Z').map(|stat| (stat.pid, stat.ppid)).collect()
 }
 
 #[cfg(not(target_os = "linux"))]
-fn process_table() -> Vec<String> {
+fn running() -> Vec<(i32, i32)> {
     let table =
         std::process::Command::new("ps").args(["-A", "-o", "pid=", "-o", "stat=", "-o", "ppid="]).output();
+    let parse = |row: &str| {
+        let mut words = row.split_whitespace();
+        let pid = words.next()?.parse().ok()?;
+        words.next().filter(|state| !state.starts_with('Z'))?;
+        Some((pid, words.next()?.parse().ok()?))
+    };
     table.map_or(Vec::new(), |table| {
-        String::from_utf8_lossy(&table.stdout).lines().map(String::from).collect()
+        String::from_utf8_lossy(&table.stdout).lines().filter_map(parse).collect()
     })
 }

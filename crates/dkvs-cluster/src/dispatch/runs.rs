@@ -1,5 +1,5 @@
-//! Handles listings, and sorted runs: large batches of quorum keys or registers, which backups, imports and anti-entropy transfer in
-//! storage order. The caller has checked role and ring.
+//! Handles listings, and sorted runs: large batches of quorum keys or registers, which backups, imports and
+//! anti-entropy transfer in storage order. The caller has checked role and ring.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

@@ -1,7 +1,8 @@
 //! Makes the revocation of a client hold for the whole cluster.
 //!
 //! The revoked names are a grow-only set. A server adds those of its settings and those that a restore brings, stores
-//! the set, and merges it with its peers' sets: at once when it has grown, and now and then for a peer that has lost some.
+//! the set, and merges it with its peers' sets: at once when it has grown, and now and then for a peer that has lost
+//! some.
 //!
 //! ```text
 //!   settings, SIGHUP, restore ──> Keys <──> Ask::Revoked <──> the peers' Keys

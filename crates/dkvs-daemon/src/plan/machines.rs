@@ -73,7 +73,8 @@ fn machine(text: &str, port: u16) -> anyhow::Result<ServerEntry> {
     let (host, zone) = text.split_once('=').map_or((text, None), |(host, zone)| (host, Some(zone)));
     let name = ServerName::new(host, port).map_err(|error| match error {
         NameError::Host { value, fault } => anyhow!(
-            "the host {value:?} {fault}; write HOST or HOST=ZONE, with a name or an IP address, and give a port with --port"
+            "the host {value:?} {fault}; write HOST or HOST=ZONE, with a name or an IP address, and give a port with \
+             --port"
         ),
         other @ (NameError::Port { .. } | NameError::Form { .. }) => other.into(),
     })?;

@@ -6,15 +6,18 @@ use clap::value_parser;
 #[derive(clap::Args, Clone, Copy, Debug, PartialEq)]
 pub(super) struct Ports {
     /// The port for other servers and dkvs-client. Further servers of a machine take the next ones
-    #[arg(long = "port", value_name = "PORT", default_value_t = 1234, value_parser = value_parser!(u16).range(1..))]
+    #[arg(long = "port", value_name = "PORT", default_value_t = 1234)]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(super) native: u16,
 
     /// The port for Redis clients. Choose another one if a Redis runs on the same machines
-    #[arg(long = "redis-port", value_name = "PORT", default_value_t = 6379, value_parser = value_parser!(u16).range(1..))]
+    #[arg(long = "redis-port", value_name = "PORT", default_value_t = 6379)]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(super) redis: u16,
 
     /// The port for HTTP clients, the live page and Prometheus
-    #[arg(long = "http-port", value_name = "PORT", default_value_t = 8080, value_parser = value_parser!(u16).range(1..))]
+    #[arg(long = "http-port", value_name = "PORT", default_value_t = 8080)]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
     pub(super) http: u16,
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 use crate::into_bytes::IntoBytes;
 
@@ -40,7 +41,7 @@ impl From<Context> for Bytes {
 
 impl fmt::Display for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(&self.0, f)
+        HEXLOWER_PERMISSIVE.encode_write(&self.0, f)
     }
 }
 
@@ -59,28 +60,8 @@ impl FromStr for Context {
     type Err = ContextParseError;
 
     fn from_str(text: &str) -> Result<Self, ContextParseError> {
-        if !text.len().is_multiple_of(2) || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(ContextParseError);
-        }
-        let byte = |pair: &[u8]| {
-            let digits = std::str::from_utf8(pair).map_err(|_| ContextParseError)?;
-            u8::from_str_radix(digits, 16).map_err(|_| ContextParseError)
-        };
-        text.as_bytes().chunks(2).map(byte).collect::<Result<Vec<u8>, _>>().map(|bytes| Self(bytes.into()))
+        HEXLOWER_PERMISSIVE.decode(text.as_bytes()).map(Self::from_bytes).map_err(|_| ContextParseError)
     }
-}
-
-/// Writes many digits at once. `{:02x}` would run the formatter for each byte, and a range has a context for each item.
-pub fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut pairs = [[0; 2]; 64];
-    for chunk in bytes.chunks(pairs.len()) {
-        for (pair, byte) in pairs.iter_mut().zip(chunk) {
-            *pair = [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
-        }
-        f.write_str(str::from_utf8(pairs[..chunk.len()].as_flattened()).expect("digits are ASCII"))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -47,7 +47,8 @@ pub fn report() -> Option<MemoryReport> {
     Some(MemoryReport::new(memory.bytes, source, used))
 }
 
-/// Parses the amount in a line of a file in `/proc`, such as `VmRSS:  5 kB`, and returns it in bytes.
+/// Parses the amount in a line of a file in `/proc`, such as `VmRSS:  5 kB`, and returns it in bytes. The crate
+/// `procfs` refuses a whole file that lacks one of many other lines, as those of sandboxes may.
 #[must_use]
 pub fn kibibytes(text: &str, name: &str) -> Option<u64> {
     let amount = text.lines().find_map(|line| line.strip_prefix(name))?;

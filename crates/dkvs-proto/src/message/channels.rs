@@ -67,8 +67,8 @@ pub struct Standing {
 /// A pub/sub message.
 ///
 /// In `FrontEndAsk::Publish` and `FrontEndAsk::Spread`, one whose topic is a pattern is a *gap*: it says that
-/// messages are lost on the channels that begin with its name. Its payload is the age of the last one in milliseconds, as
-/// a big-endian `u64`. With the greatest age it concerns nobody, and its name is an encoded [`ChannelAsk`].
+/// messages are lost on the channels that begin with its name. Its payload is the age of the last one in milliseconds,
+/// as a big-endian `u64`. With the greatest age it concerns nobody, and its name is an encoded [`ChannelAsk`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     /// The message's channel.

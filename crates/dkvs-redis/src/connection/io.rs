@@ -150,7 +150,7 @@ impl Connection {
                 return;
             }
         }
-        while matches!(is_read_closed(stream.get_ref()), Ok(false)) {
+        while matches!(is_read_closed(dkvs_tls::transport(stream)), Ok(false)) {
             sleep(GONE_CHECK_INTERVAL).await;
         }
     }

@@ -246,7 +246,7 @@ pub(crate) async fn serve(stream: Transport, session: Session, stop: Cancellatio
     let _open = front_end.config.metrics.connected();
     let serving = async {
         client.enter(Activity::Stalled);
-        match Stream::open(stream, front_end.config.tls.as_ref()).await {
+        match dkvs_tls::open(stream, front_end.config.tls.as_ref()).await {
             Ok(stream) => Connection::new(stream, session, stop).run().await,
             Err(error) => {
                 tracing::debug!(client = %client.address, %error, "no encryption with a Redis client");

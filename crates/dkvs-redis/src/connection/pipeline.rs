@@ -187,7 +187,7 @@ impl Connection {
             if let Ok(answer) = timeout(GONE_CHECK_INTERVAL, &mut running).await {
                 return Ok(answer);
             }
-            if self.presence.has_left() || is_read_closed(self.stream.get_ref())? {
+            if self.presence.has_left() || is_read_closed(dkvs_tls::transport(&self.stream))? {
                 return Err(std::io::ErrorKind::ConnectionReset.into());
             }
         }

@@ -230,7 +230,7 @@ impl Connection {
         let Self { stream, backlog, session, .. } = self;
         let budget = &session.front_end().budget;
         while matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(1..)) {}
-        self.stream = Stream::Plain(Transport::Right(Box::new(tokio::io::empty())));
+        self.stream = Stream::Left(Transport::Right(Box::new(tokio::io::empty())));
         self.presence.state = ClientState::Displaced;
     }
 

@@ -115,8 +115,8 @@ impl Session {
     }
 
     /// An admin sees all connections. Any other client sees those with its own credential, which is how job queues find
-    /// their workers. The secret is not compared, so an application's connections still see each other while the cluster
-    /// key is rotated.
+    /// their workers. The secret is not compared, so an application's connections still see each other while the
+    /// cluster key is rotated.
     pub(crate) fn visible_clients(&self) -> Vec<Arc<Client>> {
         let mut clients = self.front_end().clients.all();
         let own = self.client.about().credential.clone();

@@ -1,9 +1,9 @@
 //! `CLIENT TRACKING ON BCAST`: tells clients of each written key with one of their prefixes, whether or not they have
 //! read it.
 //!
-//! Such a client is a *listener*. As in Redis, it hears of all databases, here of all bundles that it may see. A commit of
-//! this front end tells its keys before any reply. Those of other front ends are found by a task for each bundle, which
-//! [compares its states](crate::keyspace::atomic).
+//! Such a client is a *listener*. As in Redis, it hears of all databases, here of all bundles that it may see. A commit
+//! of this front end tells its keys before any reply. Those of other front ends are found by a task for each bundle,
+//! which [compares its states](crate::keyspace::atomic).
 //!
 //! # Invariants
 //! - A bundle is *followed* once its task has a first state. A listener that was confirmed before then, or while the

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_cluster::{HostError, Hosted, Server, ServerConfig};
-use dkvs_net::faults::{Faults, FaultySocket};
 use dkvs_net::{Bound, EndpointConfig, Port, Socket};
 use dkvs_storage::Start;
 
 use crate::disk::TestDisk;
+use crate::faults::{Faults, FaultySocket};
 use crate::free_ports;
 
 pub(crate) type TestServer = Rc<Server>;

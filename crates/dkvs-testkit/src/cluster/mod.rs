@@ -13,7 +13,6 @@ use bytes::Bytes;
 use dkvs::{Client, ClientConfig, Ring, ServerIndex, ServerList, ServerName};
 use dkvs_cluster::{AskFrontEnd, HostError, ServerConfig};
 use dkvs_core::membership::view::View;
-use dkvs_net::faults::FaultySocket;
 use dkvs_net::{Addresses, CallOptions, Endpoint, EndpointConfig, LocalServer};
 use dkvs_proto::PROTOCOL;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
@@ -27,6 +26,7 @@ use tracing_subscriber::prelude::*;
 
 use self::host::{Host, Launch, Threads};
 use crate::disk::TestDisk;
+use crate::faults::FaultySocket;
 use crate::plan::{Plan, name};
 use crate::{PATIENCE, POLL, SILENCE_MAX, eventually};
 

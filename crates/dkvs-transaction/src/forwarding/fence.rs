@@ -1,4 +1,5 @@
-//! The origin's own steps on its receipt: it creates and deletes the receipt, and learns from it what has become of a lost batch.
+//! The origin's own steps on its receipt: it creates and deletes the receipt, and learns from it what has become of a
+//! lost batch.
 
 use std::sync::Arc;
 
@@ -24,8 +25,8 @@ const NO_RECEIPT: Failure = Failure::fixed("the bundle no longer has its receipt
 enum Fence {
     /// Creates or renews the receipt.
     Create(BatchId),
-    /// Replies with the results of a lost batch, which are empty if it has not run. It must not create a missing receipt,
-    /// because the results may have been in it.
+    /// Replies with the results of a lost batch, which are empty if it has not run. It must not create a missing
+    /// receipt, because the results may have been in it.
     Learn(BatchId),
     Delete {
         origin: u64,
@@ -49,7 +50,8 @@ impl Transactions {
     }
 
     /// Answers those of the first `count` transactions that have run in the lost `batch`. The others stay in the queue,
-    /// and can no longer run at the writer. During an outage, they wait or fail as for an [undecided](Undecided) commit.
+    /// and can no longer run at the writer. During an outage, they wait or fail as for an [undecided](Undecided)
+    /// commit.
     pub(super) async fn learn_outcome(&self, queue: &mut Queue<'_>, batch: BatchId, count: usize) {
         let mut indices = Vec::from_iter(0..count);
         let since = Instant::now();

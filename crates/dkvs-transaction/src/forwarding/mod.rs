@@ -40,8 +40,8 @@ const COUNT_MAX: usize = 1_024;
 const LEN_MAX: usize = 256 << 10;
 
 impl Transactions {
-    /// The writer of a bundle, unless it is this front end. It is the first that is up, among those of the owners and then
-    /// of all servers. So it usually runs beside the proposer.
+    /// The writer of a bundle, unless it is this front end. It is the first that is up, among those of the owners and
+    /// then of all servers. So it usually runs beside the proposer.
     pub fn other_writer(&self, db: u8) -> Option<ServerName> {
         let ring = self.cluster.ring();
         let servers = ring.servers();

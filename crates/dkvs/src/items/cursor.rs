@@ -14,7 +14,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use dkvs_core::item::Direction;
 use dkvs_core::ring::position::Position;
-use dkvs_driver::quorum_keys::context::{Context, write_hex};
+use dkvs_driver::quorum_keys::context::Context;
 
 const CHECKSUM_LEN: usize = 8;
 
@@ -45,7 +45,7 @@ impl RangeCursor {
 
 impl fmt::Display for RangeCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(&self.0, f)
+        fmt::Display::fmt(&Context::from_bytes(self.0.clone()), f)
     }
 }
 

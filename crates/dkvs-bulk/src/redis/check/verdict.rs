@@ -60,7 +60,8 @@ impl Verdict {
             }
             if database.bundled_len > BUNDLE_LEN_MAX {
                 self.obstacles.push(format!(
-                    "database {number} would take about {} MiB, and a database holds {}: see 'Outgrow a database' in the manual",
+                    "database {number} would take about {} MiB, and a database holds {}: see 'Outgrow a database' in \
+                     the manual",
                     grouped(database.bundled_len >> 20),
                     grouped(BUNDLE_LEN_MAX >> 20)
                 ));

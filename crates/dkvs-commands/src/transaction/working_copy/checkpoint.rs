@@ -57,8 +57,8 @@ const LAPS_PER_BUNDLE: usize = 4;
 /// The lap of a small bundle, which takes [`LAP_MS`] at most. A longer one may take longer in proportion.
 const SHORT_LAP_LEN: usize = 8 << 20;
 
-/// A bundle with more keys is *sparse*: few keys of a lap share a leaf, so the log helps only keys that are written again
-/// and again.
+/// A bundle with more keys is *sparse*: few keys of a lap share a leaf, so the log helps only keys that are written
+/// again and again.
 const DENSE_KEYS_MAX: u64 = 1 << 22;
 
 /// A commit that adds more bytes to its bundle is a bulk load.

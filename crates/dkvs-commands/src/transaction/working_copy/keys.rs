@@ -106,8 +106,8 @@ impl WorkingCopy<'_> {
         self.drop_replaced_pages()
     }
 
-    /// Replaces a key by a collection of any size. `entries` are those of its tree, in their order, and have about `len`
-    /// bytes.
+    /// Replaces a key by a collection of any size. `entries` are those of its tree, in their order, and have about
+    /// `len` bytes.
     pub fn store_tree(
         &mut self,
         name: &Bytes,

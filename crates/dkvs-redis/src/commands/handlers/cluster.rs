@@ -74,8 +74,8 @@ pub(crate) fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
 /// `CLUSTER INFO`
 pub(crate) fn info(session: &mut Session, _: &[Bytes]) -> Answer {
     let text = format!(
-        "cluster_state:ok cluster_slots_assigned:{SLOTS} cluster_slots_ok:{SLOTS} cluster_slots_pfail:0 cluster_slots_fail:0 \
-         cluster_known_nodes:{} cluster_size:1 cluster_current_epoch:1 cluster_my_epoch:1 ",
+        "cluster_state:ok cluster_slots_assigned:{SLOTS} cluster_slots_ok:{SLOTS} cluster_slots_pfail:0 \
+         cluster_slots_fail:0 cluster_known_nodes:{} cluster_size:1 cluster_current_epoch:1 cluster_my_epoch:1 ",
         all_nodes(session)?.len()
     );
     Ok(Reply::Verbatim(text.replace(' ', "\r\n")))

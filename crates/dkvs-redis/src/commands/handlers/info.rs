@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs_commands::is;
+use dkvs_metrics::process::{own_stat, seconds};
 use dkvs_metrics::{KeyFigures, to_f64};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
@@ -207,14 +208,7 @@ fn human(bytes: u64) -> String {
 
 /// The CPU time fields of `INFO`; 0 without `/proc`.
 fn cpu_times() -> String {
-    let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The second field is the name of the program, in brackets. It may have spaces.
-    let fields = status.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace();
-    // The times are in hundredths of a second on all common systems.
-    let mut times = fields.skip(11).map(|time| time.parse::<u32>().unwrap_or(0));
-    let mut next = || f64::from(times.next().unwrap_or(0)) / 100.0;
-    let user = next();
-    let system = next();
+    let [user, system] = own_stat().map_or([0; 2], |stat| [stat.utime, stat.stime]).map(seconds);
     format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
 }
 

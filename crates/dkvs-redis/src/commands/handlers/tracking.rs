@@ -131,8 +131,8 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
         .is_some_and(|tracker| (tracker.mode == TrackingMode::Broadcast) != has_broadcasts)
     {
         return Err(Failure::other(
-            "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a \
-             different mode.",
+            "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it \
+             with a different mode.",
         ));
     }
     if has_broadcasts

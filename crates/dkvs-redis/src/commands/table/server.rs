@@ -101,8 +101,10 @@ const SENTINEL_SUBCOMMANDS: &[Spec] = &[
 
 #[rustfmt::skip]
 pub(super) const CLUSTER: &[Spec] = &[
-    family("cluster", CLUSTER_SUBCOMMANDS, Subcommand, "Commands for cluster clients, which need the setting redis_cluster"),
-    row("readonly", "", TALK, NONE, Session(cluster::read_only), "Does nothing, because every server runs every command"),
+    family("cluster", CLUSTER_SUBCOMMANDS, Subcommand,
+        "Commands for cluster clients, which need the setting redis_cluster"),
+    row("readonly", "", TALK, NONE, Session(cluster::read_only),
+        "Does nothing, because every server runs every command"),
 ];
 
 #[rustfmt::skip]
@@ -111,9 +113,11 @@ const CLUSTER_SUBCOMMANDS: &[Spec] = &[
     row("cluster|info", "", TALK, NONE, Session(cluster::info), "Describes the cluster").draining(Closes),
     row("cluster|keyslot", "key", TALK, NONE, Session(cluster::keyslot), "Tells the slot of a key"),
     row("cluster|myid", "", TALK, NONE, Session(cluster::myid), "Tells an id of this server"),
-    row("cluster|nodes", "", TALK, NONE, Session(cluster::nodes), "Lists the servers that take clients").draining(Closes),
+    row("cluster|nodes", "", TALK, NONE, Session(cluster::nodes),
+        "Lists the servers that take clients").draining(Closes),
     row("cluster|shards", "", TALK, NONE, Session(cluster::shards), "Describes the only shard").draining(Closes),
-    row("cluster|slots", "", TALK, NONE, Session(cluster::slots), "Tells which servers have the slots").draining(Closes),
+    row("cluster|slots", "", TALK, NONE, Session(cluster::slots),
+        "Tells which servers have the slots").draining(Closes),
 ];
 
 #[rustfmt::skip]

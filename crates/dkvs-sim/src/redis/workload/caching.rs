@@ -1,8 +1,8 @@
 //! A client that caches the keys of the [bank](crate::history::bank) with `CLIENT TRACKING`, and listens for expiries.
 //!
 //! It reads a key again only after an invalidation, and keeps its cache as long as its connection lasts. In the end it
-//! compares the cache with the bundle. With broadcasts it caches only the accounts, since a list or set that exists for a
-//! moment may go untold.
+//! compares the cache with the bundle. With broadcasts it caches only the accounts, since a list or set that exists for
+//! a moment may go untold.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -107,7 +107,8 @@ impl Area {
         is_within.then_some(distance)
     }
 
-    /// The scores to search: those of a cell of about the area's size around `center`, and of the neighbors that the area reaches.
+    /// The scores to search: those of a cell of about the area's size around `center`, and of the neighbors that the
+    /// area reaches.
     pub(super) fn scores(self, center: Place) -> Vec<Range<u64>> {
         let [longitudes, latitudes] = self.bounds(center);
         let mut depth = self.depth(center.latitude);

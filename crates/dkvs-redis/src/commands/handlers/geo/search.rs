@@ -131,7 +131,8 @@ impl<'a> Search<'a> {
         }))
     }
 
-    /// Returns how many of the next words belong to the option. A center or an area may replace only one of its own kind.
+    /// Returns how many of the next words belong to the option. A center or an area may replace only one of its own
+    /// kind.
     fn take_option(&mut self, form: Form, option: &[u8], rest: &'a [Bytes]) -> Result<usize, Failure> {
         let is_search = matches!(form, Form::Search | Form::SearchStore);
         match (option, rest) {

@@ -7,11 +7,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 
+use dkvs_net::socket::{EachDatagram, Socket};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-
-use crate::lock;
-use crate::socket::{EachDatagram, Socket};
 
 /// The faults to inject. Probabilities are from 0 to 1, and apply to each datagram in each direction.
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,7 +38,7 @@ impl<S: Socket> FaultySocket<S> {
 
     /// How many times the next datagram arrives: 0, 1 or 2.
     fn copies(&self) -> usize {
-        let mut random = lock(&self.random);
+        let mut random = self.random.lock().expect("nothing panics while it draws");
         if random.random_bool(self.faults.loss) {
             0
         } else {
