@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use dkvs::HealthState;
 use dkvs_metrics::{KeyFigures, Requests, Source};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 

@@ -83,30 +83,32 @@ fn a_sweep_with_few_marks_keeps_exactly_the_tree_of_a_bundle_that_changes_meanwh
     });
 }
 
-/// The simulator's deadline for sweeps rests on the first bound.
+/// The pages of a list, and the reads of the disk with which the sweeps follow one change of it.
+async fn pages_and_reads(stage: &Stage, limits: PageLimits, len: usize) -> (usize, usize) {
+    let mut redis = Redis::with_page_limits(&stage.register_client(), limits).await;
+    assert_eq!(redis.ask("SELECT 16").await, "+OK");
+    assert_eq!(redis.ask(&format!("RPUSH list{}", " a".repeat(len))).await, format!(":{len}"));
+    sleep(LONG).await;
+    let pages = count_whole_pages(stage, 'A');
+    let reads_before = stage.disk('A').page_reads();
+    assert_eq!(redis.ask("LSET list 0 b").await, "+OK");
+    sleep(LONG).await;
+    assert_eq!(count_whole_pages(stage, 'A'), pages, "the replaced pages are swept");
+    (pages, stage.disk('A').page_reads() - reads_before)
+}
+
+/// The simulator's deadline for sweeps rests on the bound for tiny pages.
 #[test]
 fn a_sweep_reads_the_disk_seldom() {
     const ENOUGH_MARKS: PageLimits = PageLimits { entries_max: 16, ..TINY };
-    for (limits, list_len, reads_per_100_pages_max) in [(TINY, 200, 200), (ENOUGH_MARKS, 3_000, 20)] {
-        let configure = move |config: &mut ServerConfig| config.page_limits = limits;
-        play_with(layout(3, "ABC"), configure, async move |stage| {
-            let mut redis = Redis::with_page_limits(&stage.register_client(), limits).await;
-            assert_eq!(redis.ask("SELECT 16").await, "+OK");
-            assert_eq!(
-                redis.ask(&format!("RPUSH list{}", " a".repeat(list_len))).await,
-                format!(":{list_len}")
-            );
-            sleep(LONG).await;
-            let pages = count_whole_pages(stage, 'A');
-            let reads_before = stage.disk('A').page_reads();
-            assert_eq!(redis.ask("LSET list 0 b").await, "+OK");
-            sleep(LONG).await;
-            let reads = stage.disk('A').page_reads() - reads_before;
-            assert_eq!(count_whole_pages(stage, 'A'), pages, "the replaced pages are swept");
-            assert!(
-                reads > 0 && 100 * reads <= reads_per_100_pages_max * pages,
-                "{reads} reads, {pages} pages"
-            );
-        });
-    }
+    let few_marks = |config: &mut ServerConfig| config.page_limits = TINY;
+    play_with(layout(3, "ABC"), few_marks, async |stage| {
+        let (pages, reads) = pages_and_reads(stage, TINY, 200).await;
+        assert!((1..=2 * pages).contains(&reads), "{reads} reads for {pages} pages");
+    });
+    let enough_marks = |config: &mut ServerConfig| config.page_limits = ENOUGH_MARKS;
+    play_with(layout(3, "ABC"), enough_marks, async |stage| {
+        let (pages, reads) = pages_and_reads(stage, ENOUGH_MARKS, 3_000).await;
+        assert!((1..=pages / 5).contains(&reads), "{reads} reads for {pages} pages");
+    });
 }

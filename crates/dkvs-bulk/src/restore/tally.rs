@@ -162,7 +162,7 @@ impl Group {
     }
 
     fn examples(&self) -> String {
-        let mut text = self.names.iter().map(|name| shown(name)).collect::<Vec<_>>().join(", ");
+        let mut text = self.names.iter().map(shown).collect::<Vec<_>>().join(", ");
         if self.keys > self.names.len() as u64 {
             text.push_str(", ...");
             let registers = self.registers - self.bundled;
