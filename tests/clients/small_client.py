@@ -167,8 +167,8 @@ class Client:
         return None
 
     def ask_for_ring(self):
-        body = self.call(ADMIN_REQUEST, number(0))
-        assert body.number() == 0, "it is an answer to Ring"
+        body = self.call(ADMIN_REQUEST, number(11) + number(0))
+        assert body.number() == 12, "it is an answer to Ring"
 
         def server():
             host, port, nodes, zone = body.text(), body.number(), body.number(), body.text()

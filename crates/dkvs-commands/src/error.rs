@@ -129,9 +129,8 @@ pub enum CommandError {
     NeedsAgreement,
     /// A bundle has no space for the change.
     #[error(
-        "OOM this database is full: it takes no new work beyond 15/16 of its limit, which is 32 GiB, or 1 GiB \
-         until all servers run release 0.5. 'dkvs-client largest' shows what fills it. Delete or trim those keys, or \
-         move some to another database"
+        "OOM this database is full: it takes no new work beyond 15/16 of its limit, which is 32 GiB. \
+         'dkvs-client largest' shows what fills it. Delete or trim those keys, or move some to another database"
     )]
     BundleFull,
     /// The name of a key in a bundle is too long.

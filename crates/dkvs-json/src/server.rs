@@ -100,7 +100,6 @@ struct RegistersJson {
     conflicts: u64,
     /// The Paxos rounds that a higher one has preempted.
     refused_rounds: u64,
-    /// The setting of a server of release 0.5.0, and otherwise `null`.
     refused_commands: Vec<RefusedJson>,
 }
 

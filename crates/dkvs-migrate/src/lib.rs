@@ -1,5 +1,5 @@
-//! Converts the data directory of an earlier release when its server starts. No other crate knows the earlier formats
-//! and their engines.
+//! Converts the data directory of an earlier release when its server starts. No other crate knows the earlier
+//! engines. `docs/internals/formats.md` names the few old forms that are read elsewhere, and why.
 //!
 //! ```text
 //!   FROM      WHAT THE NEXT FORMAT CHANGES                                    THE STEP                    MODULE

@@ -28,7 +28,7 @@ async fn assert_known(stage: &Stage) {
     assert_eq!(list(&client, 3, 20).await.0, BTreeSet::new());
     let info = Redis::start(&client).await.ask("INFO keyspace").await;
     let counts: Vec<_> = info.split([' ', ',']).filter(|field| field.starts_with("db")).collect();
-    assert_eq!(counts, ["db1:keys=300", "db15:keys=4"]);
+    assert_eq!(counts, ["db101:keys=300", "db115:keys=4"]);
     "ABCD".chars().for_each(|server| stage.disk(server).hold(None));
     assert_eq!(list(&client, 1, 1_000).await.0.len(), 300);
     assert_eq!(list(&client, 15, 1_000).await.0, keys(3));

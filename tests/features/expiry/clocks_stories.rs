@@ -105,7 +105,7 @@ fn a_redis_front_end_goes_by_the_time_of_the_cluster() {
             sleep(LONG).await;
             let client = stage.client_with(ClientConfig::default());
             client.driver().set_wall_clock(stage.server('A').cluster_clock());
-            let mut redis = Redis::start(&client).await;
+            let mut redis = Redis::for_quorum_keys(&client).await;
             let now_s = wall_ms().saturating_add_signed(error_ms) / 1_000;
             assert_eq!(redis.ask("SET k v EX 3600").await, "+OK");
             assert_eq!(redis.ask("TTL k").await, ":3600");

@@ -34,7 +34,7 @@ fn a_change_of_the_expiry_keeps_all_values_and_applies_to_each() {
     for (command, lasts) in [("EXPIRE cart 60", false), ("GETEX cart EX 60", false), ("PERSIST cart", true)] {
         play(layout(3, "ABC"), async |_, client| {
             let before = fill_cart(&client).await;
-            let reply = Redis::start(&client).await.ask(command).await;
+            let reply = Redis::for_quorum_keys(&client).await.ask(command).await;
             assert!(!reply.starts_with('-'), "{reply}");
             sleep(2 * TTL).await;
             assert_cart_is(&client, &before).await;
@@ -52,8 +52,8 @@ fn a_change_of_the_expiry_keeps_all_values_and_applies_to_each() {
 fn concurrent_changes_of_the_expiry_do_not_multiply_siblings() {
     play(layout(3, "ABC"), async |_, client| {
         let before = fill_cart(&client).await;
-        let mut one = Redis::start(&client).await;
-        let mut other = Redis::start(&client).await;
+        let mut one = Redis::for_quorum_keys(&client).await;
+        let mut other = Redis::for_quorum_keys(&client).await;
         for _ in 0..60 {
             let replies = tokio::join!(one.ask("EXPIRE cart 60"), other.ask("EXPIRE cart 60"));
             assert_eq!(replies, (":1".into(), ":1".into()));
@@ -70,7 +70,7 @@ fn a_key_with_too_many_siblings_to_copy_keeps_them_as_they_are() {
         for item in 0..60 {
             client.put("cart", item.to_string()).context(absent.context()).await.unwrap();
         }
-        let reply = Redis::start(&client).await.ask("EXPIRE cart 60").await;
+        let reply = Redis::for_quorum_keys(&client).await.ask("EXPIRE cart 60").await;
         assert!(reply.starts_with("-ERR the key has too many siblings"), "{reply}");
         assert_eq!(client.get("cart").await.unwrap().versions().len(), 60);
     });

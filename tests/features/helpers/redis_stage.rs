@@ -60,6 +60,13 @@ impl Redis {
         Self::with_work_time(client, Duration::ZERO).await
     }
 
+    /// Like [`Self::start`], with the database of quorum keys selected.
+    pub(crate) async fn for_quorum_keys(client: &Client) -> Self {
+        let mut redis = Self::start(client).await;
+        assert_eq!(redis.ask("SELECT 100").await, "+OK");
+        redis
+    }
+
     /// Each script takes so long.
     pub(crate) async fn with_work_time(client: &Client, work_time: Duration) -> Self {
         Self::with_step_limits(client, work_time, StepLimits::default()).await

@@ -51,15 +51,15 @@ fn only_the_commands_that_run_are_shown_and_in_their_order() {
         // A limit undoes the script.
         ("EVAL \"redis.call('DEL', 'k') redis.call('SETRANGE', 'k', 90000000, 'x')\" 0", &[]),
         ("SELECT 100; INCR n; BLPOP list 1; GET n", &["100 SELECT 100", "100 GET n"]),
-        ("SELECT 101; MULTI; DEL a; DEL b; EXEC", &["1 SELECT 101", "1 MULTI", "1 EXEC"]),
+        ("SELECT 101; MULTI; DEL a; DEL b; EXEC", &["101 SELECT 101", "101 MULTI", "101 EXEC"]),
         // The first attempt only finds the key.
         (
             "SELECT 101; EVAL \"redis.call('PING') redis.call('DEL', 'b')\" 2 a b",
             &[
-                "1 SELECT 101",
-                "1 EVAL redis.call('PING') redis.call('DEL', 'b') 2 a b",
-                "1 lua PING",
-                "1 lua DEL b",
+                "101 SELECT 101",
+                "101 EVAL redis.call('PING') redis.call('DEL', 'b') 2 a b",
+                "101 lua PING",
+                "101 lua DEL b",
             ],
         ),
     ];

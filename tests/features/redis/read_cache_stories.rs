@@ -24,7 +24,7 @@ async fn warm(redis: &mut Redis, client: &Client, command: &str, reply: &str) {
 
 /// Plays a story with a quorum key, with a register and in a bundle.
 fn play_all(story: impl AsyncFn(&Stage, &Client, &mut Redis)) {
-    play_in(&[0, 1, 16], story);
+    play_in(&[100, 101, 16], story);
 }
 
 /// In each of these databases, `k` is cached with one byte.
@@ -73,7 +73,7 @@ fn a_stale_hit_is_read_again_before_a_later_write() {
 
 #[test]
 fn a_batch_mixes_hits_with_stale_and_new_keys() {
-    play_in(&[0, 1], async |_, client, redis| {
+    play_in(&[100, 101], async |_, client, redis| {
         warm(redis, client, "MGET k other", "*2 $1 a $-1").await;
         redis.ask("MSET other b new c").await;
         assert_eq!(redis.ask("MGET new k other").await, "*3 $1 c $1 a $1 b");
@@ -93,7 +93,7 @@ fn a_cached_value_expires() {
 
 #[test]
 fn a_hit_needs_a_quorum_and_no_particular_owner() {
-    play_in(&[0, 1], async |stage, _, redis| {
+    play_in(&[100, 101], async |stage, _, redis| {
         stage.link(CLIENT, "B", Link::Cut);
         let began = Instant::now();
         assert_eq!(redis.ask("GET k").await, "$1 a");
@@ -169,7 +169,7 @@ fn a_few_misses_cache_all_pages_of_a_modest_collection() {
 #[test]
 fn an_entry_serves_no_read_with_a_larger_quorum() {
     play(layout(3, "ABC"), async |stage, client| {
-        let mut redis = Redis::start(&client).await;
+        let mut redis = Redis::for_quorum_keys(&client).await;
         warm(&mut redis, &client, "GET k", "$-1").await;
         stage.kill('C');
         assert!(client.get("k").r(3).await.is_err());
@@ -192,7 +192,7 @@ fn the_cache_stays_within_its_budget() {
 #[test]
 fn hits_count_as_requests_of_their_owners() {
     play(layout(3, "ABC"), async |_, client| {
-        let mut redis = Redis::start(&client).await;
+        let mut redis = Redis::for_quorum_keys(&client).await;
         redis.ask("SET k a").await;
         warm(&mut redis, &client, "GET k", "$1 a").await;
         let mut reports = Vec::new();
@@ -209,7 +209,7 @@ fn hits_count_as_requests_of_their_owners() {
 
 #[test]
 fn stale_hits_of_one_key_share_the_barriers_of_their_second_try() {
-    play_in(&[0, 1], async |stage, client, redis| {
+    play_in(&[100, 101], async |stage, client, redis| {
         client.put("k", "bb").await.unwrap();
         client.register(1, "k").set("bb").await.unwrap();
         let before = stage.network.sent().messages;
