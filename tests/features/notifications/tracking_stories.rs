@@ -127,7 +127,7 @@ fn with_noloop_a_client_hears_of_no_write_of_its_own_and_of_the_next_by_another(
         assert_eq!(talk(&mut redis, "PEXPIRE a 1000").await, ":1");
         assert_eq!(news(&mut redis, Duration::from_secs(2)).await, "!a", "an expiry is nobody's write");
 
-        let mut redis = tracker(&front_end, 1, "NOLOOP").await;
+        let mut redis = tracker(&front_end, 101, "NOLOOP").await;
         assert_eq!(talk(&mut redis, "GET a; SET a 1").await, "_ +OK");
         assert_eq!(news(&mut redis, 2 * A_MOMENT).await, "!a", "outside a bundle, others write unseen");
     });
@@ -189,7 +189,7 @@ fn a_script_is_tracked_by_the_keys_that_it_reads_and_invalidates_undeclared_ones
 fn outside_a_bundle_a_key_is_cached_for_a_tenth_of_a_second_and_never_with_a_redirect() {
     play(layout(3, "ABC"), async |_, client| {
         let front_end = Redis::start(&client).await;
-        let mut redis = tracker(&front_end, 1, "").await;
+        let mut redis = tracker(&front_end, 101, "").await;
         talk(&mut redis, "GET a").await;
         assert_eq!(news(&mut redis, Duration::from_millis(90)).await, "");
         assert_eq!(news(&mut redis, Duration::from_millis(20)).await, "!a");

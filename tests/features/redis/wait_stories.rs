@@ -15,11 +15,11 @@ const WRITES: [(u8, &str); 10] = [
     (16, "EVAL \"redis.call('SET', 'k', 'v')\" 0"),
     (16, "BLPOP list 1"),
     (16, "FLUSHDB"),
-    (1, "SET k v"),
-    (1, "MSET k v other v"),
-    (1, "MULTI; SET k v; APPEND k v; EXEC"),
-    (1, "BLPOP absent list 1"),
-    (1, "FLUSHDB"),
+    (101, "SET k v"),
+    (101, "MSET k v other v"),
+    (101, "MULTI; SET k v; APPEND k v; EXEC"),
+    (101, "BLPOP absent list 1"),
+    (101, "FLUSHDB"),
 ];
 
 async fn open(stage: &Stage, db: u8) -> Redis {
