@@ -47,10 +47,10 @@ fn counts_and_listings_tell_bundles_from_database_15_also_after_a_crash() {
             stage.restart(server).await;
             sleep(10 * A_MOMENT).await;
             assert_eq!(list(&client, 15, 1).await.0, neighbor);
-            assert_eq!(counts(&mut redis).await, ["db15:keys=1", "db16:keys=2", "db31:keys=2"]);
+            assert_eq!(counts(&mut redis).await, ["db16:keys=2", "db31:keys=2", "db115:keys=1"]);
         }
         assert_eq!(redis.ask("FLUSHDB").await, "+OK");
-        assert_eq!(counts(&mut redis).await, ["db15:keys=1", "db16:keys=2"]);
+        assert_eq!(counts(&mut redis).await, ["db16:keys=2", "db115:keys=1"]);
     });
 }
 

@@ -299,7 +299,7 @@ fn health_names_a_collection_before_it_is_full() {
             register.set_collection(&list(500)).await.unwrap();
             sleep(20 * A_MOMENT).await;
             let health = stage.server('A').metrics().health().unwrap();
-            assert!(health.reason.starts_with("the key 1/my%22jobs has") && health.state.is_ready());
+            assert!(health.reason.starts_with("the key 101/my%22jobs has") && health.state.is_ready());
             let too_much = format!("RPUSH {:020000}", 0);
             assert_eq!(run(&register, &too_much).await, Reply::Error(CommandError::CollectionFull));
             run(&register, "LPOP 100").await;

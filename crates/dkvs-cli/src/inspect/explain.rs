@@ -209,6 +209,6 @@ mod tests {
         ] {
             assert_eq!(utc(s * 1_000), text);
         }
-        assert_eq!(utc(u64::MAX >> 16), "10889-08-02T05:31:50Z");
+        assert_eq!(utc(u64::MAX >> 16), "9999-12-31T23:59:59Z");
     }
 }

@@ -8,7 +8,9 @@ use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::numbering::Numbering;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::FailureKind;
 use dkvs_transaction::failure::{Failure, FailureKind};
+use futures::TryFutureExt;
 use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
@@ -373,10 +375,10 @@ impl Connection {
             }
         };
         let trace = Trace { script: Some(invocation.clone()), ..Trace::of(arguments) };
-        let keyspace = match self.keyspace(db).await {
-            // A script without keys runs even while its database has no keyspace yet.
-            Err(_) if !invocation.has_keys() => Ok(Keyspace::Quorum),
-            keyspace => keyspace,
+        let (keyspace, unserved) = match self.keyspace(db).await {
+            // A script that touches no key runs even while its database has no keyspace.
+            Err(failure) if !invocation.has_keys() => (Ok(Keyspace::Quorum), Some(failure)),
+            keyspace => (keyspace, None),
         };
         let job = keyspace.as_ref().ok().and_then(|keyspace| RegisterJob::of_script(*keyspace, &invocation));
         let job = job.filter(|_| invocation.counts.is_none());
@@ -390,7 +392,13 @@ impl Connection {
             Some(job) => Ok(job.enqueue(&self.session.caller)),
             None => keyspace.map(|keyspace| start_alone(&self.session.caller, keyspace, invocation)),
         };
-        let running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
+        let mut running = running.unwrap_or_else(|failure| Box::pin(std::future::ready(Err(failure))));
+        if let Some(unserved) = unserved {
+            let is_refusal = |failure: &Failure| matches!(failure.kind(), FailureKind::Refused(_));
+            running = Box::pin(
+                running.map_err(move |failure| if is_refusal(&failure) { unserved } else { failure }),
+            );
+        }
         self.push(spec, footprint, Stage::Running(running), begun, trace);
         Ok(())
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
 use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
@@ -46,11 +47,13 @@ pub(crate) fn dbsize(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Result
     })
 }
 
-/// Estimates the keys of the databases 0 to 31 and of the selected one.
+/// Estimates the keys of the databases 0 to 31 and of the selected one. While 0 to 15 are closed, their keys show under
+/// their second numbers.
 pub(super) async fn estimate_all(caller: &Caller) -> Vec<(u8, u64)> {
     let front_end = &caller.front_end;
     let numbering = front_end.databases.numbering();
-    let is_shown = |db: u8| REDIS_DATABASES.contains(&db) || db == caller.db;
+    let is_shown =
+        |db: u8| REDIS_DATABASES.contains(&db) || db == caller.db || numbering == Numbering::Closed;
     let databases = Vec::from_iter(
         numbering.databases().filter(|(db, keyspace)| is_shown(*db) && caller.may_see(*keyspace)),
     );
