@@ -157,6 +157,7 @@ fn a_run_with_a_flipped_bit_is_refused() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_join_outlasts_a_crash_of_each_server_and_a_full_disk() {
     for fault in ['A', 'B', 'C', 'D', '!'] {
         play(layout(3, "ABC"), async |stage, client| {

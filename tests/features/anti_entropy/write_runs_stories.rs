@@ -189,6 +189,7 @@ fn increments_beside_a_run_are_never_lost() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn no_crash_loses_what_a_run_has_reported_as_written() {
     for (db, fault) in BOTH_KINDS.into_iter().flat_map(|db| ['A', 'B', 'C'].map(|fault| (db, fault))) {
         play(layout(3, "ABC"), async |stage, client| {
@@ -229,6 +230,7 @@ fn full_disks_take_no_values_from_a_run() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn keys_that_expire_together_leave_nothing_behind_also_if_a_server_crashes_meanwhile() {
     for db in BOTH_KINDS {
         play(layout(3, "ABC"), async |stage, client| {

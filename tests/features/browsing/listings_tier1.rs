@@ -28,6 +28,7 @@ fn names(numbers: impl Iterator<Item = usize>) -> BTreeSet<Bytes> {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn every_key_is_listed_once_on_pages_of_any_length() {
     for servers in [1, 3, 5] {
         let cluster = Cluster::start(Plan::of(servers)).await;

@@ -74,6 +74,7 @@ async fn repeat(redis: &mut Redis, key: &str, count: usize, call: &str) {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn each_key_with_the_prefix_is_on_one_page_also_with_a_server_down() {
     play(layout(3, "ABCD"), async |stage, client| {
         // Some share a partition, so that pages end within it.

@@ -90,6 +90,7 @@ fn assert_are_first(kept: &[usize], count: Range<usize>) {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_bundle_keeps_its_keys_without_a_ttl_and_those_that_expire_last() {
     play("ABC", async |stage| {
         let front_end = front_end(stage, 'A').await;
@@ -196,6 +197,7 @@ fn keys_with_the_same_expiry_go_only_as_far_as_needed_and_count_with_their_pages
 }
 
 #[test]
+#[ignore = "second tier"]
 fn steady_writes_through_a_server_that_is_no_owner_do_not_outrun_eviction() {
     const STEP_KEYS: usize = 2_000;
     const STEP_LEN: u64 = 120_000;
@@ -265,6 +267,7 @@ fn keys_without_a_ttl_that_exceed_the_budget_raise_the_metric_until_they_are_del
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_cache_evicts_at_the_limit_of_its_bundle_and_another_bundle_refuses() {
     let settings = |config: &mut ServerConfig| {
         config.eviction = caches(100 * BUDGET);

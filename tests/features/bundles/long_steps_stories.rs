@@ -60,6 +60,7 @@ async fn until_uploaded(stage: &Stage) {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn other_front_ends_wait_for_a_slow_step_and_other_databases_do_not() {
     play(layout(3, "ABC"), async |stage, client| {
         // Otherwise a worker that was started for the first run would end the second at once.
@@ -97,6 +98,7 @@ fn other_front_ends_wait_for_a_slow_step_and_other_databases_do_not() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_step_whose_front_end_is_lost_leaves_neither_changes_nor_pages() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut slow = with_jobs(&client).await;
@@ -119,6 +121,7 @@ fn a_step_whose_front_end_is_lost_leaves_neither_changes_nor_pages() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_step_outlasts_its_proposer_and_counts_once() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut slow = with_jobs(&client).await;
@@ -138,6 +141,7 @@ fn a_step_outlasts_its_proposer_and_counts_once() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_step_learns_its_outcome_after_an_outage_that_outlasts_its_upload() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut slow = with_jobs(&client).await;
@@ -174,6 +178,7 @@ fn a_full_disk_takes_the_pages_of_a_step_that_removes_and_of_no_other() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_long_step_copies_and_thins_out_a_collection_that_its_memory_does_not_hold() {
     play(layout(3, "ABC"), async |_, client| {
         let mut redis = connect(&client, 16, Duration::ZERO).await;
@@ -191,6 +196,7 @@ fn a_long_step_copies_and_thins_out_a_collection_that_its_memory_does_not_hold()
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_kill_that_succeeds_leaves_no_effect_at_whatever_moment_it_comes() {
     play(layout(3, "ABC"), async |stage, client| {
         stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));

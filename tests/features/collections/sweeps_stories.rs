@@ -55,6 +55,7 @@ fn sweeps_that_follow_each_other_overlook_no_page() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_sweep_with_few_marks_keeps_exactly_the_tree_of_a_bundle_that_changes_meanwhile() {
     let tiny_pages = |config: &mut ServerConfig| config.page_limits = TINY;
     play_with(layout(3, "ABC"), tiny_pages, async |stage| {

@@ -29,6 +29,7 @@ impl Datacenters {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_user_cuts_the_link_writes_on_both_sides_and_sees_the_siblings_meet() {
     let directory = tempfile::tempdir().unwrap();
     let Datacenters { process, http: sides } = Datacenters::start(directory.path());

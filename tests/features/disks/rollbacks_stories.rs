@@ -174,6 +174,7 @@ fn a_copy_from_before_a_join_needs_all_witnesses_however_long_it_was_alone() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_founder_that_is_alone_again_never_answers_for_registers() {
     for (is_copy, health) in [(false, "ok"), (true, "older_copy")] {
         // The members' pings are due at different times after the start.

@@ -31,6 +31,7 @@ impl Stage {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn an_increment_counts_once_at_any_moment_of_its_coordinators_restart() {
     // On the slow link each request is retransmitted before its answer arrives.
     for link in [Link::Whole, Link::Slow(A_MOMENT / 3)] {

@@ -58,6 +58,7 @@ async fn add_redis(load: &mut Load<'_>, name: &str, server: SocketAddr) {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_rolling_restart_fails_no_request_on_any_kind_of_key_through_any_interface() {
     let directory = tempfile::tempdir().unwrap();
     let mut fleet =

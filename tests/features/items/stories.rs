@@ -163,6 +163,7 @@ fn a_listing_of_plain_keys_seeks_past_items() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_large_partition_is_repaired_under_steady_writes_and_moves_to_a_new_server() {
     let without_hints = |config: &mut ServerConfig| config.hint_bytes_max = 0;
     play_with(layout(3, "ABC"), without_hints, async |stage| {

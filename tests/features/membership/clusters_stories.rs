@@ -201,6 +201,7 @@ fn a_founder_of_a_new_cluster_follows_no_earlier_one_that_has_none_of_its_server
 // ------------------------------------------------------------------------------------------- planned servers
 
 #[test]
+#[ignore = "second tier"]
 fn new_servers_whose_list_has_all_of_them_are_added_one_by_one() {
     for pause in [Duration::ZERO, LONG] {
         play(layout(3, "ABC"), async |stage| {

@@ -105,6 +105,7 @@ fn a_put_without_capacity_for_background_work_keeps_its_hints_before_the_answer(
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_dead_owner_delays_few_operations_and_is_asked_again_when_it_is_back() {
     play(layout(3, "ABC"), async |stage| {
         let (client, key) = (stage.client(), key_of("ABC"));

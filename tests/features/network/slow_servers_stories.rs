@@ -152,6 +152,7 @@ fn a_pause_of_the_whole_machine_fails_nothing() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_pause_of_any_length_at_any_step_fails_nothing() {
     play(async |_, client| {
         // Those that end close to the coordinator's deadline make no timer much later than that.

@@ -14,6 +14,7 @@ use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, layout};
 const ALL_STALE: &str = ">2 invalidate _";
 
 #[test]
+#[ignore = "second tier"]
 fn each_write_through_any_front_end_is_told_once_and_a_checkpoint_never() {
     play(layout(3, "ABC"), async |stage, client| {
         let front_end = Redis::start(&client).await;

@@ -34,6 +34,7 @@ async fn replies(redis: &mut Redis, commands: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_script_counts_the_subscribers_of_all_servers() {
     for db in [16, 101] {
         play_with(layout(3, "ABC"), give_inbox, async |stage| {

@@ -135,6 +135,7 @@ async fn a_slow_subscriber_is_closed_and_an_idle_one_is_not() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_sentinel_names_itself_also_as_the_last_server_and_tells_of_a_failover() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
     let front_ends = front_ends(&cluster, Duration::from_secs(2)).await;

@@ -96,6 +96,7 @@ fn command(random: &mut StdRng, key: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn pipelines_on_one_key_have_the_replies_of_some_serial_order() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let client = ClientConfig {

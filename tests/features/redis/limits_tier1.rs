@@ -77,6 +77,7 @@ async fn a_step_that_is_too_large_for_one_proposal_has_its_whole_effect() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn bitop_and_sort_go_on_beyond_the_work_of_a_short_step() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;

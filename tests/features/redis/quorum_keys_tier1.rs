@@ -91,6 +91,7 @@ async fn siblings_are_hidden_from_redis_clients_and_shown_to_ours() {
 // -------------------------------------------------------------------------------------------------- failures
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn the_first_word_of_an_error_says_whether_to_repeat() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
     let config = ClientConfig { timeout: Duration::from_secs(2), ..ClientConfig::default() };

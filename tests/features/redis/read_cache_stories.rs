@@ -105,6 +105,7 @@ fn a_hit_needs_a_quorum_and_no_particular_owner() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn few_reads_of_a_key_that_changes_all_the_time_take_two_round_trips() {
     play_all(async |_, _, redis| {
         let mut times = Vec::new();
@@ -220,6 +221,7 @@ fn stale_hits_of_one_key_share_the_barriers_of_their_second_try() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn commands_that_cannot_use_their_entry_do_not_pause_the_cache() {
     play(layout(3, "ABC"), async |_, client| {
         let mut redis = Redis::start(&client).await;
@@ -245,6 +247,7 @@ fn a_script_waits_for_the_hits_before_it_and_later_reads_for_the_script() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn one_root_serves_all_keys_of_a_bundle() {
     play_in(&[16], async |_, client, redis| {
         let each = |command: &str| {

@@ -86,6 +86,7 @@ async fn count(redis: &Redis, db: u8, key: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
     let plain = "INCR before\r\nINCR n\r\nINCR after";
     let multi = "MULTI\r\nINCR before\r\nINCR n\r\nINCR after\r\nEXEC";
@@ -107,6 +108,7 @@ fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_write_that_is_sent_again_through_another_server_counts_twice_after_any_handshake() {
     play_with_two_front_ends(SCRIPT_TIME, async |first, second| {
         for handshake in
@@ -123,6 +125,7 @@ fn a_write_that_is_sent_again_through_another_server_counts_twice_after_any_hand
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_client_without_a_handshake_gets_no_copy_in_after_five_seconds() {
     play_with_two_front_ends(LONG, async |first, _| {
         let _slow = start_script(&first, 0).await;
@@ -192,6 +195,7 @@ fn clients_that_time_out_on_pipelines_that_begin_alike_get_all_their_writes_in()
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_script_that_outlasts_the_timeout_of_its_client_runs_once_at_a_time() {
     play(layout(3, "ABC"), async |stage, client| {
         // The distance keeps the workers of one run from ending the next.
@@ -216,6 +220,7 @@ fn a_script_that_outlasts_the_timeout_of_its_client_runs_once_at_a_time() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_write_that_is_sent_again_in_an_outage_counts_twice_and_for_each_unknown_outcome() {
     play(layout(3, "ABC"), async |stage, client| {
         let redis = Redis::start(&client).await;
@@ -246,6 +251,7 @@ fn a_write_that_is_sent_again_in_an_outage_counts_twice_and_for_each_unknown_out
 }
 
 #[test]
+#[ignore = "second tier"]
 fn clients_that_never_read_get_all_their_writes_in() {
     // What each client sends before its write, whether it reads the reply to that, and how long it stays.
     let habits = [
@@ -316,6 +322,7 @@ fn clients_that_pause_before_they_close_get_equal_writes_into_a_bundle() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn loaders_that_close_while_their_replies_come_lose_nothing() {
     play(layout(3, "ABC"), async |stage, client| {
         stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));

@@ -79,6 +79,7 @@ fn a_server_that_has_missed_a_script_fetches_it_for_any_command() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn scripts_that_nobody_uses_outlast_a_restart_of_each_server_in_turn() {
     play(async |stage, [mut a, _b, _c]| {
         // Together they need several messages.

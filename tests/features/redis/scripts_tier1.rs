@@ -94,6 +94,7 @@ async fn a_script_goes_on_while_it_works_on_data_and_until_it_is_killed() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_runaway_script_shows_in_the_health_of_its_server_and_any_other_kills_it() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let servers = cluster.servers();

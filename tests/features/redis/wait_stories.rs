@@ -32,6 +32,7 @@ async fn open(stage: &Stage, db: u8) -> Redis {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn wait_does_not_count_an_owner_until_it_has_the_write() {
     for (db, commands) in WRITES {
         play(layout(3, "ABC"), async |stage| {

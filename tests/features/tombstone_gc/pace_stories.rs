@@ -15,6 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(100);
 
 /// Rounds are rare, so a round that leaves keys for the next one falls behind the deletes.
 #[test]
+#[ignore = "second tier"]
 fn one_round_collects_all_tombstones_though_few_fit_in_memory() {
     // More than the 16,384 keys that a server watches at least.
     const KEYS: usize = 20_000;

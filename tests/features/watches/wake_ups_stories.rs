@@ -117,6 +117,7 @@ fn a_write_to_a_stream_in_a_register_costs_the_same_beside_one_reader_and_beside
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_bundle_that_is_busy_with_other_keys_sends_no_notices_and_its_waiter_outlasts_an_outage() {
     play(layout(3, MANY_SERVERS), async |stage, client| {
         let owners = start_all(stage, &client).await;
@@ -152,6 +153,7 @@ fn a_bundle_that_is_busy_with_other_keys_sends_no_notices_and_its_waiter_outlast
 }
 
 #[test]
+#[ignore = "second tier"]
 fn each_way_to_change_a_key_of_a_bundle_wakes_its_waiter() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut writer = select(Redis::start(&client).await, 16).await;

@@ -82,6 +82,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
+    #[ignore = "second tier"]
     fn each_version_is_the_same_in_the_writers_fold_in_a_new_one_and_without_a_log(
         batches in batches(),
         pauses in prop::collection::vec(select(vec![1, 1, 1, 1, 1, 600]), 30),
@@ -129,6 +130,7 @@ fn a_commit_of_scattered_keys_writes_a_record_and_a_head() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn the_log_keeps_about_the_length_of_a_lap_even_if_all_keys_are_neighbors() {
     const LAP_LEN: usize = 64 << 10;
     let scattered = |number: usize| format!("{number}:1");
@@ -279,6 +281,7 @@ fn deleting_the_last_key_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_commit_may_log_more_keys_than_a_page_has_entries() {
     let mut database = with_lap(64 << 20);
     database.fill(70_000, "SET old");

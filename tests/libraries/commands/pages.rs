@@ -139,6 +139,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
+    #[ignore = "second tier"]
     fn servers_and_transactions_answer_as_on_a_flat_value(commands in commands(), entries_max in 2..6_usize) {
         let limits = PageLimits { flat_len_max: 60, entries_max, ..PageLimits::default() };
         let mut server = Owner { limits, ..Owner::default() };

@@ -81,6 +81,7 @@ fn a_rough_trim_removes_whole_hundreds_unless_entries_are_long() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn consumers_whose_names_hash_to_one_section_keep_their_own_entries() {
     // Among so many, about eight pairs do.
     let mut owner = filled(4_000, "v");
@@ -92,6 +93,7 @@ fn consumers_whose_names_hash_to_one_section_keep_their_own_entries() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_long_backlog_is_delivered_in_parts_and_commands_touch_little_of_it() {
     let mut owner = filled(15_000, "v");
     let counts =

@@ -203,6 +203,7 @@ impl Put {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn every_put_ends_and_leaves_its_record_or_a_hint_of_it_for_each_owner() {
     for coordinator in ["A", "E"] {
         for is_sloppy in [false, true].into_iter().filter(|&is_sloppy| is_sloppy || coordinator == "A") {
@@ -300,6 +301,7 @@ impl Get {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn every_get_ends() {
     for is_sloppy in [false, true] {
         for r in 1..=3 {

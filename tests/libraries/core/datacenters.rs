@@ -24,6 +24,7 @@ fn owners(ring: &Ring, partition: Partition, host: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn naming_a_datacenter_moves_no_key_and_neither_does_adding_others() {
     let ring = |text: &str| Ring::new(layout(text).servers);
     let (plain, eu) = (ring(&lines("m", 7, "")), lines("m", 7, "eu/"));

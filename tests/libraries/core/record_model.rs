@@ -758,6 +758,7 @@ impl fmt::Debug for Tally {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn no_acknowledged_write_is_lost_and_no_replaced_value_comes_back() {
     let mut tally = Tally::default();
     for seed in 0..SCHEDULES {

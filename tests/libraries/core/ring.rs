@@ -307,6 +307,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
+    #[ignore = "second tier"]
     fn the_table_is_the_plain_walk_for_every_partition(ring in any_ring()) {
         for partition in Partition::all() {
             prop_assert_eq!(ring.preference_list(partition), plain_walk(&ring, partition), "{:?}", partition);
@@ -334,6 +335,7 @@ mod growth {
         /// Lists before are the lists after without the newcomer. So a key's owners after are owners before or the
         /// newcomer, for every n, and nothing moves between servers that stayed.
         #[test]
+        #[ignore = "second tier"]
         fn a_server_that_joins_moves_nothing_between_those_that_stay(
             servers in 1_u8..10, first_port in 1_u16..60_000, newcomer in "(127\\.0\\.0\\.0|10\\.0\\.0\\.1)",
         ) {

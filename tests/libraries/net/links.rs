@@ -161,6 +161,7 @@ fn value_of(number: u64, len: usize) -> Bytes {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn hundreds_of_long_calls_are_under_way_on_one_connection_and_each_gets_its_answer() {
     let linked = Linked::start(EndpointConfig::default(), patient()).await;
     let connections = linked.path.connections.load(Ordering::SeqCst);
@@ -180,6 +181,7 @@ async fn hundreds_of_long_calls_are_under_way_on_one_connection_and_each_gets_it
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn connections_with_worn_keys_are_replaced_and_no_call_notices() {
     let usual = EndpointConfig::default().stream_key_limits;
     let by_age = KeyLimits { age_max: Duration::from_millis(300), ..usual };
@@ -271,6 +273,7 @@ async fn a_put_to_a_silent_server_may_fail_over_though_its_link_breaks() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_put_whose_lease_ends_on_a_slow_link_is_sent_again_while_the_server_shows_signs_of_life() {
     let linked = Linked::start(EndpointConfig::default(), patient()).await;
     linked.service.permits.add_permits(1);
@@ -285,6 +288,7 @@ async fn a_put_whose_lease_ends_on_a_slow_link_is_sent_again_while_the_server_sh
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_server_that_falls_behind_stops_reading_a_link_and_refuses_nothing() {
     let small = EndpointConfig { stream_bytes_max: 2 << 20, ..EndpointConfig::default() };
     let closes_links = EndpointConfig { retransmit_max: FAILOVER_SILENCE / 2, ..EndpointConfig::default() };

@@ -230,6 +230,12 @@ async fn caller() -> Endpoint {
     Endpoint::start(port, EndpointConfig::default(), rand::random())
 }
 
+/// Its one connection is too few for a link, which [`listener`] does not speak.
+fn caller_without_links() -> Endpoint {
+    let port = Port::for_calls(&["127.0.0.1:1".parse().unwrap()]).unwrap();
+    Endpoint::start(port, EndpointConfig { outgoing_streams_max: 1, ..Default::default() }, rand::random())
+}
+
 /// Never retransmits.
 fn without_repetitions() -> EndpointConfig {
     EndpointConfig { retransmit_min: PATIENCE, retransmit_max: PATIENCE, ..Default::default() }
@@ -580,7 +586,7 @@ async fn a_refusal_on_a_second_connection_speaks_for_the_second_process_alone() 
             }
         }
     };
-    let caller = caller().await;
+    let caller = caller_without_links();
     let long = vec![0; 100_000];
     let asking = async {
         let mut maybe_done_before = Vec::new();
@@ -1330,6 +1336,7 @@ async fn frozen_after(
 const FAILOVER_SILENCE: Duration = Duration::from_secs(2);
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_call_with_failover_leaves_a_frozen_server_unless_it_may_begin_a_put() {
     let (read, short, long) = (scan(1), put(1, "v"), put(1, vec![0; 2_000]));
     let errors = tokio::join!(
@@ -1344,6 +1351,7 @@ async fn a_call_with_failover_leaves_a_frozen_server_unless_it_may_begin_a_put()
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_call_with_failover_waits_for_a_slow_server_on_a_stream() {
     let service = Counting::new(0);
     let server = server(service.clone(), EndpointConfig::default()).await;
@@ -1396,7 +1404,7 @@ async fn a_request_sent_on_a_connection_that_broke_may_have_been_executed() {
                 }
             }
         });
-        let error = caller().await.call(to, &put(3, long.clone()), options()).await.unwrap_err();
+        let error = caller_without_links().call(to, &put(3, long.clone()), options()).await.unwrap_err();
         closing.abort();
         assert!(!error.nothing_was_done(), "{error}");
         assert!(error.to_string().starts_with("closed the connection"), "{error}");

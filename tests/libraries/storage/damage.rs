@@ -95,6 +95,7 @@ async fn is_noticed(dir: &Path, content: &Content, file: &Path, what: &str, byte
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_flipped_bit_in_any_file_never_makes_a_wrong_answer() {
     let count = std::env::var("DKVS_DAMAGE_PLACES").map_or(PLACES, |count| count.parse().unwrap());
     let (dir, content) = closed_store().await;

@@ -170,6 +170,7 @@ fn a_store_that_is_open_cannot_be_opened_again() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_store_whose_files_are_taken_away_stops_taking_writes() {
     let harms: [fn(&Path); 4] = [
         |dir| fs::remove_dir_all(dir).unwrap(),
@@ -215,6 +216,7 @@ async fn an_engine_that_fails_poisons_the_store_and_reads_go_on() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn what_was_acknowledged_survives_kills_and_no_batch_is_torn() {
     let dir = temporary();
     let mut acknowledged = Vec::new();
@@ -289,6 +291,7 @@ fn child_that_commits_until_it_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "second tier"]
 async fn sustained_overwrites_neither_stall_nor_pile_up_logs() {
     const WRITERS: usize = 8;
     const BATCHES: usize = 350;

@@ -61,6 +61,7 @@ async fn a_range_has_the_entries_of_a_sorted_map_in_both_directions() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn removals_that_reads_keep_passing_are_merged_away_though_they_are_little_garbage() {
     let dir = temporary();
     let config = DiskConfig { log_age_max: Duration::from_millis(50), ..DiskConfig::default() };

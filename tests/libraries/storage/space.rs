@@ -74,11 +74,13 @@ async fn space_returns_on_an_idle_store(len: usize, replacement: Option<usize>) 
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn the_space_of_deleted_short_values_returns() {
     space_returns_on_an_idle_store(900, None).await;
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn the_space_of_replaced_short_values_returns() {
     space_returns_on_an_idle_store(900, Some(1)).await;
 }

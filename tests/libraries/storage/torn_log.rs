@@ -107,6 +107,7 @@ async fn expect(dir: &Path, mut expected: Content, what: &str) {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_short_log_is_torn_only_beyond_its_last_sync() {
     let written = Written::new(&[9, 3]).await;
     for len in 0..=written.log.len() {
