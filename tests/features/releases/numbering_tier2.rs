@@ -44,8 +44,14 @@ async fn upgrade_and_renumber(recorded: Recorded) {
         let ran = run(client, fleet, directory.path(), &format!("--timeout 30s {words}"));
         (!ran.status.success()).then(|| String::from_utf8_lossy(&ran.stderr).into_owned())
     };
+    let too_early = error_of(&new_client, &fleet, "restore --yes backup.gz").unwrap();
+    assert!(too_early.contains("upgrade and start all servers first"), "{too_early}");
     // The last release brings back the old numbers of a backup.
     assert_eq!(error_of(&old_client, &fleet, "restore --yes backup.gz"), None);
+    // The way back to the last release needs the old numbers in a backup of the new client.
+    let backup = run(&new_client, &fleet, directory.path(), "--timeout 30s export -").stdout;
+    let mode = format!(r#""redis_db0":"{}""#, recorded.name.trim_start_matches("0.5.0-"));
+    assert!(String::from_utf8_lossy(&backup).contains(&mode), "{mode}");
     let moved = [recorded.numbers[0], recorded.numbers[1]];
 
     let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;

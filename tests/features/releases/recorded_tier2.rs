@@ -20,7 +20,7 @@ const NOW_MS: i64 = 1_799_540_400_000;
 /// An archive of `tests/data/releases`.
 #[derive(Clone, Copy)]
 pub(super) struct Recorded {
-    name: &'static str,
+    pub(super) name: &'static str,
     /// The present numbers of the keys that were written to the databases 0, 1 and 15.
     pub(super) numbers: [u8; 3],
     is_open: bool,

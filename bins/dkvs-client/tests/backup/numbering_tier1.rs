@@ -104,3 +104,12 @@ fn a_closed_cluster_refuses_the_keys_of_the_low_numbers_and_restores_its_own_bac
     cluster.check_redis(&[("SELECT 101; GET k", "mine")]);
     assert_eq!(numbering_of(&cluster), "closed");
 }
+
+#[test]
+fn the_backup_of_a_closed_cluster_closes_a_new_one() {
+    let closed = closed_server();
+    closed.redis(&["SELECT 101", "SET k mine"]);
+    let cluster = lone_server();
+    assert_eq!(cluster.run_with_stdin("restore -", &closed.run("backup -").stdout).code, 0);
+    cluster.check_redis(&[("SELECT 101; GET k", "mine"), ("SELECT 1; GET k", "ERR database 1 is closed…")]);
+}

@@ -77,16 +77,21 @@ pub(crate) struct Header {
 impl Header {
     /// Builds the header of an export that begins at `started`.
     pub(crate) fn of(ring: &Ring, started: WallMs) -> Self {
-        let numbering = ring.features().numbering();
+        let features = ring.features();
         let servers = ring.servers().iter().map(|entry| entry.name.to_string()).collect();
         Self {
             format: FORMAT,
             ring: ring.id().to_string(),
             servers,
             started: Some(started),
-            redis_db0: (numbering != Numbering::Undecided).then(|| numbering.name().into()),
+            redis_db0: features.has_met().then(|| features.numbering_name().into()),
             ..Self::default()
         }
+    }
+
+    /// Whether the file's cluster has kept its databases 0 to 15 closed.
+    pub(crate) fn is_of_closed_cluster(&self) -> bool {
+        self.redis_db0.as_deref() == Some(Numbering::Closed.name())
     }
 
     /// The numbers of the field `db` in the file's lines.

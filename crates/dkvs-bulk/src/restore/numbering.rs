@@ -1,9 +1,11 @@
 //! Keeps the programs of an old backup from finding empty databases.
 //!
 //! Such a backup has keys under the numbers 0 to 15, which now have [other ones](dkvs_core::numbering). So a full
-//! restore first closes 0 to 15, as an upgrade of the backup's cluster would have.
+//! restore first closes 0 to 15, as an upgrade of the backup's cluster would have. So does that of a closed
+//! cluster's backup, because only its operator may open them.
 
 use dkvs::Numbering;
+use dkvs_core::membership::features::ONE_NUMBERING_PROTOCOL;
 use dkvs_core::numbering::{LOW_NUMBERS, number_of_stored};
 
 use super::Restore;
@@ -23,9 +25,11 @@ impl Restore {
     /// Names the keys that get another number, and returns whether the restore must close the old ones. Fails if the
     /// cluster does not serve some database of the file.
     pub(super) async fn check_numbers(&self) -> Result<bool, Error> {
-        let mut has_old_numbers = false;
+        let mut has_old_numbers = self.summary.header.is_of_closed_cluster();
         for keyspace in self.summary.keyspaces().filter(|keyspace| self.has(Section::of(*keyspace))) {
-            self.cluster.check_open(keyspace).map_err(Error::NotChanged)?;
+            self.cluster.check_open(keyspace).map_err(|reason| {
+                Error::NotChanged(format!("{reason}, or choose other databases with --db"))
+            })?;
             if let Some(move_in_words) = self.summary.header.move_in_words(keyspace) {
                 note(&move_in_words);
                 has_old_numbers = true;
@@ -38,12 +42,19 @@ impl Restore {
         if self.cluster.decided_numbering().await? == Numbering::Closed {
             return Ok(false);
         }
+        if !self.cluster.client.ring().features().speaks(ONE_NUMBERING_PROTOCOL) {
+            return Err(Error::NotChanged(
+                "these servers cannot close the old numbers of the backup: upgrade and start all servers first. Or \
+                 give all programs the new numbers, and add --new-numbers"
+                    .into(),
+            ));
+        }
         let in_use = self.cluster.bundles_in_use().await.map_err(Error::of_registers)?;
         match in_use.into_iter().map(number_of_stored).find(|number| LOW_NUMBERS.contains(number)) {
             None => Ok(true),
             Some(number) => Err(Error::NotChanged(format!(
-                "the backup's keys get new numbers, and the old ones cannot be closed, because database {number} has \
-                 keys here. Give all programs the new numbers, and add --new-numbers"
+                "the backup is from a cluster with old numbers, and these cannot be closed, because database {number} \
+                 has keys here. Give all programs the new numbers, and add --new-numbers to replace those keys"
             ))),
         }
     }

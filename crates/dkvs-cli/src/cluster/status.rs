@@ -66,8 +66,11 @@ pub(super) fn show(
             let table = table(status);
             out.table(&table, &[1, table[0].len() - 1])?;
             let protocol = view.features().protocol();
-            let is_closed = view.features().numbering() == Numbering::Closed;
-            let closed = if is_closed { "; the Redis databases 0 to 15 are closed" } else { "" };
+            let closed = match (view.features().old_mode(), view.features().numbering()) {
+                (Some(_), _) => "; only upgraded servers have closed the Redis databases 0 to 15",
+                (None, Numbering::Closed) => "; the Redis databases 0 to 15 are closed",
+                (None, Numbering::Bundles | Numbering::Undecided) => "",
+            };
             let lacks = if client.has_registers() { "" } else { ", without registers" };
             out.text(format_args!("protocol {protocol}{lacks}{closed}\n"))?;
             if let Some(line) = datacenters::registers_in_words(&view.goal().datacenters()) {
@@ -339,7 +342,7 @@ fn status_json(status: &ClusterStatus) -> StatusJson {
         copies_becoming: view.goal().all_copies(),
         datacenters: view.goal().datacenters().into_iter().map(|it| (it.name, it.copies)).collect(),
         protocol: view.features().protocol(),
-        redis_db0: view.features().numbering().name(),
+        redis_db0: view.features().numbering_name(),
         servers: status.members.iter().map(server).collect(),
     }
 }

@@ -79,6 +79,12 @@ pub(super) fn write_table(
 
 /// Says that the Redis databases 0 to 15 are closed, if they are.
 pub(super) fn closed_numbers(ring: &Ring) -> Option<String> {
+    if let Some(mode) = ring.features().old_mode() {
+        return Some(format!(
+            "the Redis databases 0 to 15 have old numbers, with redis_db0 = {mode}. Each server closes them when it is \
+             upgraded, so first move all programs to 100 to 116, as the changelog says"
+        ));
+    }
     (ring.features().numbering() == Numbering::Closed).then(|| {
         "the Redis databases 0 to 15 are closed, because this cluster's data is from before 0.6.0. Their keys are in \
          100 to 116. 'dkvs-client cluster renumber' opens them as new, empty databases"

@@ -96,7 +96,6 @@ pub(super) async fn run(
     let answers = ask_all(client).await;
     let unsettled = if waited == Waited::InVain { unsettled(&answers) } else { None };
     let Answers { ring, reports, registers, bundled, change } = answers;
-    let numbering = client.numbering();
     let bundles = bundles::ask_all(client, &ring, &bundled).await;
     let revoked = revoked(client, &ring, &reports).await;
     let mut problems = problems(&ring, &reports);
@@ -151,7 +150,7 @@ pub(super) async fn run(
             };
             let servers = rows.into_iter().zip(registers).map(server).collect();
             let has_registers = client.has_registers();
-            let redis_db0 = numbering.name();
+            let redis_db0 = ring.features().numbering_name();
             out.json(&StatusJson {
                 outcome,
                 problems,

@@ -152,6 +152,23 @@ impl Features {
         self.decode().numbering()
     }
 
+    /// The setting `redis_db0` of a cluster with old numbers, while it may have servers that still serve those.
+    #[must_use]
+    pub fn old_mode(self) -> Option<&'static str> {
+        let has_old_numbers = self.numbering() == Numbering::Closed && !self.speaks(ONE_NUMBERING_PROTOCOL);
+        has_old_numbers.then_some(match self.0 & NUMBERING {
+            0 => "quorum",
+            NUMBERING => "bundle",
+            _ => "atomic",
+        })
+    }
+
+    /// The field `redis_db0` of a status or a backup.
+    #[must_use]
+    pub fn numbering_name(self) -> &'static str {
+        self.old_mode().unwrap_or(self.numbering().name())
+    }
+
     /// See [`ClusterSettings::recoveries`].
     #[must_use]
     pub fn recoveries(self) -> u16 {

@@ -1,11 +1,12 @@
 //! Follows the cluster's view, whose [numbering](dkvs_core::numbering) says whether it serves the databases 0 to 15.
 
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use dkvs::Client;
 use dkvs_commands::integer;
 use dkvs_core::keyspace::Keyspace;
-use dkvs_core::numbering::{self, Numbering, is_database};
+use dkvs_core::numbering::{self, ClosedDatabase, Numbering, is_database};
 use dkvs_transaction::failure::{Failure, FailureKind};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -51,8 +52,17 @@ pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
 /// The keys of database `db`, unless it is closed in a numbering that [`Databases::await_numbering`] has returned.
 pub(crate) fn keyspace_in(numbering: Numbering, db: u8) -> Result<Keyspace, Failure> {
     let keyspace = numbering::keyspace(db).ok_or(OUT_OF_RANGE)?;
-    numbering.check(keyspace).map_err(Failure::other)?;
+    numbering.check(keyspace).inspect_err(warn_once).map_err(Failure::other)?;
     Ok(keyspace)
+}
+
+/// Tells the operator of a forgotten program, which would find an empty database after `cluster renumber`.
+fn warn_once(closed: &ClosedDatabase) {
+    static WARNED: AtomicU16 = AtomicU16::new(0);
+    let bit = 1 << closed.0;
+    if WARNED.fetch_or(bit, Ordering::Relaxed) & bit == 0 {
+        tracing::warn!(db = closed.0, "a Redis client uses a closed database, and needs its second number");
+    }
 }
 
 impl Databases {

@@ -7,7 +7,7 @@ use dkvs_storage::StoreError;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// Nothing was done.
-    #[error("refused: {0:?}")]
+    #[error("{}", in_words(.0))]
     Refused(Refusal),
     /// The store failed. A change may or may not have happened.
     #[error("storage failed: {0}")]
@@ -15,6 +15,10 @@ pub enum ReplicaError {
     /// The record is corrupt and not repaired yet. Nothing was done.
     #[error("the stored record is corrupt, and not repaired yet")]
     Damaged,
+}
+
+fn in_words(refusal: &Refusal) -> String {
+    if let Refusal::Invalid(reason) = refusal { reason.clone() } else { format!("refused: {refusal:?}") }
 }
 
 impl ReplicaError {

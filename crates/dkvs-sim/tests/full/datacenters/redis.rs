@@ -124,7 +124,7 @@ fn info_counts_a_key_once() -> Result<()> {
         load(fleet.client(EU), 0..100).await?;
         until_keys(fleet, 0..6, 100).await?;
         let info = ask(&mut quorum_keys(fleet, US).await?, "INFO keyspace").await?;
-        assert!(info.contains("db0:keys=100,"), "{info}");
+        assert!(info.contains("db100:keys=100,"), "{info}");
         Ok(())
     })
 }
