@@ -1,13 +1,17 @@
 //! The lone servers, clusters and backups that the real programs of 0.5.0 and 0.6.0 have left open whole.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use dkvs_proto::page::Descriptor;
 use dkvs_storage::{DiskConfig, DiskStore, Store};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
+use dkvs_tests::sandbox::Sandbox;
+use dkvs_tests::tools::skip;
 use dkvs_tests::{GOLDEN, eventually};
 use tempfile::TempDir;
 
@@ -55,7 +59,7 @@ impl Recorded {
     }
 
     /// Checks all keys that the backup has.
-    async fn assert_whole(self, front_end: std::net::SocketAddr) {
+    async fn assert_whole(self, front_end: SocketAddr) {
         let mut redis = RawClient::connect(front_end).await;
         let size =
             async || RawClient::connect(front_end).await.last("SELECT 16; DBSIZE").await.parse::<u64>().ok();
@@ -84,25 +88,48 @@ impl Recorded {
 }
 
 /// The write that was acknowledged just before the servers were killed.
-async fn assert_has_last_write(front_end: std::net::SocketAddr) {
+async fn assert_has_last_write(front_end: SocketAddr) {
     RawClient::connect(front_end).await.check(&[("SELECT 16; GET last", "word")]).await;
 }
 
-#[test]
-fn a_lone_server_of_each_release_opens_whole() {
-    side_by_side(OF_0_5.into_iter().chain(OF_0_6), async |recorded: Recorded| {
-        let directory = recorded.unpack();
-        let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, "");
-        copy(&directory.path().join("lone"), &fleet.data(0), fleet.address(0).port());
-        let front_end = fleet.configure_redis()[0];
-        check(&fleet);
-        for _ in 0..2 {
-            fleet.start(&[0]);
-            recorded.assert_whole(front_end).await;
-            assert_has_last_write(front_end).await;
-            assert!(fleet.terminate(0).success());
+/// A lone server's stored view names its port, so the test takes a network of its own.
+#[tokio::test]
+async fn a_lone_server_of_each_release_opens_whole() {
+    if Sandbox::inside().is_some() {
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        for recorded in OF_0_5.into_iter().chain(OF_0_6) {
+            assert_lone_server_opens_whole(recorded).await;
         }
-    });
+        return;
+    }
+    let sandbox = Sandbox {
+        test: "releases::recorded_tier2::a_lone_server_of_each_release_opens_whole",
+        has_network: true,
+        tools: &[("unshare", "util-linux"), ("ip", "iproute2")],
+    };
+    let namespaces = match sandbox.namespaces() {
+        Ok(namespaces) => namespaces,
+        Err(reason) => return skip(reason),
+    };
+    // The program may have to be built, and that may need the network.
+    binary("dkvs-server");
+    let directory = tempfile::tempdir().unwrap();
+    assert!(sandbox.run(&namespaces, directory.path(), &[], Duration::from_secs(600)).unwrap().success());
+}
+
+async fn assert_lone_server_opens_whole(recorded: Recorded) {
+    let directory = recorded.unpack();
+    let address = SocketAddr::from(([127, 0, 0, 1], 7_300));
+    let mut fleet = Fleet::at(&binary("dkvs-server"), directory.path(), vec![address], "");
+    copy(&directory.path().join("lone"), &fleet.data(0), address.port());
+    let front_end = fleet.configure_redis()[0];
+    check(&fleet);
+    for _ in 0..2 {
+        fleet.start(&[0]);
+        recorded.assert_whole(front_end).await;
+        assert_has_last_write(front_end).await;
+        assert!(fleet.terminate(0).success());
+    }
 }
 
 #[test]

@@ -8,7 +8,6 @@ use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::numbering::Numbering;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
-use dkvs_transaction::failure::FailureKind;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use futures::TryFutureExt;
 use tokio::time::Instant;
