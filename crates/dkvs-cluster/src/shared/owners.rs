@@ -315,10 +315,21 @@ impl Owners {
         options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
-        if options.cause == Cause::CatchUp {
+        let merged = self.replica.merge_all(
+            from,
+            entries,
+            options,
+            |key| self.copies_here(key, options.copies),
+            lease,
+        );
+        // A record that is too large to merge comes again and again. If it counted, no server would stay quiet for long
+        // enough that all pairs have their complete rounds.
+        if options.cause == Cause::CatchUp
+            && !matches!(merged, Err(ReplicaError::Refused(Refusal::Invalid(_))))
+        {
             entries.iter().for_each(|entry| self.peers.far.caught_up(entry.record.len()));
         }
-        self.replica.merge_all(from, entries, options, |key| self.copies_here(key, options.copies), lease)
+        merged
     }
 
     /// Loads the keys and merges records received from `from`. After an error, some may have been merged.
