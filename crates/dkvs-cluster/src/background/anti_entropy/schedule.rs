@@ -128,6 +128,7 @@ impl AntiEntropySchedule {
     /// Repeats rounds until one has covered every record.
     async fn complete_round(&self) {
         let mut memory = RoundMemory::default();
+        memory.stagger.is_urgent = true;
         while !self.anti_entropy.with(self.server).shared.is_empty() {
             if self.owners.peers.is_up(self.server) {
                 memory.has_failed = Box::pin(self.round(&memory)).await.is_err();

@@ -47,10 +47,15 @@ pub(crate) enum Extent {
 pub(crate) struct Stagger {
     /// Whether the led partitions were compared since the last complete round.
     pub(crate) has_led: Cell<bool>,
+    /// Whether the pair waits for nobody, because the keys of this server count in no read until it is repaired.
+    pub(crate) is_urgent: bool,
 }
 
 impl Stagger {
     pub(crate) async fn extent(&self, peers: &Peers, far: ServerIndex) -> Result<Extent, OwnerAnswer> {
+        if self.is_urgent {
+            return Ok(Extent::All);
+        }
         let ring = &peers.ring;
         let me = peers.me;
         // Only one server of a pair compares the led partitions, and only once between two complete rounds.
