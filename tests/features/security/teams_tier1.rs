@@ -1,7 +1,6 @@
 //! A credential that is limited to some databases reaches no others by HTTP, by DKVS's own protocol, or by
 //! `dkvs-client`.
 
-use std::io::BufRead;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
