@@ -1,6 +1,6 @@
 //! The commands on all keys. This file opens the cluster, prompts the user and prints, and `dkvs-bulk` does the work.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Instant;
 
@@ -34,7 +34,7 @@ struct CheckJson<J> {
     check: J,
 }
 
-pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let common = &Common { answers_len_max: Some(ANSWERS_LEN_MAX), ..common.clone() };
     if !matches!(op, BulkOp::Keys(_) | BulkOp::Verify { .. } | BulkOp::Import(ImportOp { check: true, .. })) {
         require_all_databases(
@@ -75,7 +75,7 @@ async fn export(
     server: Option<&ServerName>,
     may_resume: bool,
     common: &Common,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     if is_stdout(file) {
         if may_resume {
@@ -101,7 +101,7 @@ async fn export(
     out.report(export.to_file(file, may_resume).await?)
 }
 
-async fn backup(file: &Path, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+async fn backup(file: &Path, common: &Common, out: &mut Output) -> Result<(), Failure> {
     if is_stdout(file) {
         if out.is_terminal() {
             return Err(Failure::Usage("a backup is binary: name a file, or redirect stdout".into()));
@@ -118,7 +118,7 @@ async fn backup(file: &Path, common: &Common, out: &mut Output<impl Write>) -> R
     }
 }
 
-async fn verify(file: &Path, out: &mut Output<impl Write>) -> Result<(), Failure> {
+async fn verify(file: &Path, out: &mut Output) -> Result<(), Failure> {
     let summary = dkvs_bulk::verify(open_input(file)?).await?;
     if out.format() == Format::Json {
         return out.json(&summary.json());
@@ -130,7 +130,7 @@ async fn verify(file: &Path, out: &mut Output<impl Write>) -> Result<(), Failure
     Ok(())
 }
 
-async fn check(url: &RedisUrl, files: &TlsFiles, out: &mut Output<impl Write>) -> Result<(), Failure> {
+async fn check(url: &RedisUrl, files: &TlsFiles, out: &mut Output) -> Result<(), Failure> {
     let check = dkvs_bulk::check_redis(&RedisServer::new(url, files)?, files).await?;
     let failure = if check.fits() { None } else { Some(Failure::DoesNotFit) };
     let shown = if out.format() == Format::Json {
@@ -143,7 +143,7 @@ async fn check(url: &RedisUrl, files: &TlsFiles, out: &mut Output<impl Write>) -
     failure.map_or(shown, Err)
 }
 
-async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+async fn restore(op: &RestoreOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let begun = Instant::now();
     let restore = until_ctrl_c(Box::pin(open_restore(op, common))).await?;
     let plan = restore.plan().await?;

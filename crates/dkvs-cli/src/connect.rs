@@ -75,13 +75,13 @@ impl Cluster {
         let Some(number) = db.filter(|number| *number != QUORUM_KEYS) else {
             return Ok((Self::open(common).await?, Space::Keys));
         };
-        let cluster = Self::open_for_registers(common).await?;
+        let cluster = Self::open_ignoring_quorums(common).await?;
         let space = Space::numbered(&cluster.client, number).await?;
         Ok((cluster, space))
     }
 
-    /// Opens the cluster, but ignores N, R and W, which do not apply to registers.
-    pub(crate) async fn open_for_registers(common: &Common) -> Result<Self, Failure> {
+    /// Opens the cluster, but ignores N, R and W, which apply only to reads and writes of quorum keys.
+    pub(crate) async fn open_ignoring_quorums(common: &Common) -> Result<Self, Failure> {
         Self::open(&Common { n: None, r: None, w: None, ..common.clone() }).await
     }
 

@@ -6,7 +6,7 @@
 //!   --json   {"sort":…,"value":…,"values":[…],"context":…}, and after a limit {"next":CURSOR}
 //! ```
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 
 use dkvs::items::{DeletedPage, Item, ItemPage, Range, RangeCursor};
 use dkvs::{Bytes, Client};
@@ -22,11 +22,7 @@ use crate::failure::Failure;
 use crate::output::{Format, Output, item_json};
 use crate::{elsewhere, inspect, ops, watch};
 
-pub(crate) async fn run(
-    command: &ItemCommand,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(crate) async fn run(command: &ItemCommand, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let op = match command {
         ItemCommand::Put { item, value, context, ttl } => {
             DataOp::Put { key: item.name()?, value: value.clone(), context: context.clone(), ttl: *ttl }
@@ -91,12 +87,7 @@ fn left(args: &RangeArgs, done: usize) -> usize {
     args.limit.map_or(usize::MAX, |limit| limit - done)
 }
 
-async fn list(
-    args: &RangeArgs,
-    only_count: bool,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+async fn list(args: &RangeArgs, only_count: bool, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let (mut range, client) = open(args, common).await?;
     let mut progress = Progress::new(None).hidden_if(out.is_terminal() && !only_count);
     let mut found = 0;
@@ -144,7 +135,7 @@ fn note_cursor(next: Option<&RangeCursor>, is_verbose: bool) {
     }
 }
 
-fn write_item(item: &Item, out: &mut Output<impl Write>) -> Result<(), Failure> {
+fn write_item(item: &Item, out: &mut Output) -> Result<(), Failure> {
     let value: &[u8] = item.got.siblings().iter().flatten().next().map_or(&[], |value| value);
     match out.format() {
         Format::Text => out.text(format_args!("{}\t{}\n", escaped(&item.sort_key), escaped(value))),
@@ -153,12 +144,7 @@ fn write_item(item: &Item, out: &mut Output<impl Write>) -> Result<(), Failure> 
     }
 }
 
-async fn delete(
-    args: &RangeArgs,
-    is_all: bool,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+async fn delete(args: &RangeArgs, is_all: bool, common: &Common, out: &mut Output) -> Result<(), Failure> {
     // An unset variable of a script must not delete the whole partition.
     if [&args.sort_prefix, &args.min, &args.above, &args.max, &args.below]
         .into_iter()

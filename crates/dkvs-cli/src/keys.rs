@@ -5,7 +5,6 @@
 //! Keys are placed by hash, so keys with a common prefix are spread over the ring. The client always scans all keys,
 //! and prints each page as it arrives.
 
-use std::io::Write;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -32,16 +31,16 @@ const RANGES: u16 = 4;
 const PAGE_KEYS: usize = 200;
 
 /// A listing under way.
-struct Lister<'a, W: Write> {
+struct Lister<'a> {
     cluster: &'a Cluster,
     space: Space,
     prefix: Bytes,
     only_count: bool,
     found: u64,
-    out: &'a mut Output<W>,
+    out: &'a mut Output,
 }
 
-pub(crate) async fn run(op: &KeysOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(crate) async fn run(op: &KeysOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     out.begin_list();
     let (cluster, space) = connect::Cluster::open_for(common, op.db).await?;
     let cluster = Cluster::from(cluster);
@@ -73,7 +72,7 @@ pub(crate) async fn run(op: &KeysOp, common: &Common, out: &mut Output<impl Writ
     }
 }
 
-impl<W: Write> Lister<'_, W> {
+impl Lister<'_> {
     /// Scans several ranges of the ring at once.
     async fn list_ranges(&mut self, listing: Listing) -> Result<(), Failure> {
         let mut progress = self.progress(Some(PARTITIONS));
@@ -189,7 +188,7 @@ fn ranges() -> Vec<RangeInclusive<Partition>> {
     starts.map(|start| Partition::new(start)..=Partition::new(start + (len - 1))).collect()
 }
 
-fn write_key(key: &[u8], out: &mut Output<impl Write>) -> Result<(), Failure> {
+fn write_key(key: &[u8], out: &mut Output) -> Result<(), Failure> {
     match out.format() {
         Format::Text => out.text(format_args!("{}\n", escaped(key))),
         Format::Raw => {

@@ -88,14 +88,14 @@ pub fn main() -> ExitCode {
 
 /// Runs an operation and shows its answer. At a prompt, Ctrl-C ends the operation and not the program.
 fn execute(args: &Args, is_at_prompt: bool) -> Exit {
-    let mut out = Output::new(io::stdout().lock(), &args.common);
+    let mut out = Output::new(&args.common);
     match run(args, is_at_prompt, &mut out).and_then(|()| out.finish()) {
         Ok(()) => Exit::Success,
         Err(failure) => out.failed(&failure, &args.op_name),
     }
 }
 
-fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Result<(), Failure> {
+fn run(args: &Args, is_at_prompt: bool, out: &mut Output) -> Result<(), Failure> {
     args.check()?;
     if let Op::Manual(op) = &args.op {
         return manual::run(op, out);

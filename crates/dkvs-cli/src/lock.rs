@@ -25,11 +25,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::Common;
 use crate::args::wait::LockOp;
-use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::program::signals::{Signals, die_of, is_from_keyboard};
 use crate::program::{Program, ended_by, outcome};
-use crate::register::await_lone_server;
+use crate::register::open_client;
 
 /// Set in the environment of the holder.
 const IS_HOLDER: &str = "__DKVS_LOCK_HOLDER";
@@ -72,8 +71,7 @@ async fn hold(op: &LockOp, common: &Common) -> Result<(), Failure> {
     // If the front is killed, the job is meant to end.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::TERM));
-    let client = Cluster::open_for_registers(common).await?.client;
-    await_lone_server(&client).await;
+    let client = open_client(common).await?;
     let mut signals = Signals::catch()?;
     let lock = client.register(op.db, op.key.clone()).lock().ttl(op.ttl).label(&op.label);
     let lock = if op.no_wait { lock.if_free() } else { lock };

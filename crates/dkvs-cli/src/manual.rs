@@ -1,7 +1,5 @@
 //! Files that belong to an installation: completions for shells, and man pages.
 
-use std::io::Write;
-
 use dkvs_bulk::terminal::check_path;
 
 use crate::args::{self, ManualOp};
@@ -10,7 +8,7 @@ use crate::output::Output;
 
 const PROGRAM: &str = "dkvs-client";
 
-pub(crate) fn run(op: &ManualOp, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(crate) fn run(op: &ManualOp, out: &mut Output) -> Result<(), Failure> {
     let mut command = args::command();
     match op {
         ManualOp::Completions { shell } => {

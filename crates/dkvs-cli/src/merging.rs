@@ -1,7 +1,5 @@
 //! `counter`, `members` and `hash`: quorum keys that merge. Their output has the forms of `register`.
 
-use std::io::Write;
-
 use dkvs::register::{Collection, Kind};
 use dkvs::{Bytes, Got, MergingKey};
 use dkvs_browse::Space;
@@ -54,11 +52,7 @@ impl Outcome {
     }
 }
 
-pub(crate) async fn run(
-    op: &MergingOp,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(crate) async fn run(op: &MergingOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     if common.sloppy {
         return Err(Failure::Usage(
             "a key that merges is never sloppy: only its owners know its value".into(),

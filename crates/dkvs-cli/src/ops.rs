@@ -4,8 +4,6 @@
 //! Those three read, compute locally, and (except `find`) put the result. They are not transactions: the client does
 //! not notice if a source changes after it was read. Each read and write uses the quorum of a single get or put.
 
-use std::io::Write;
-
 use bytes::{Bytes, BytesMut};
 use dkvs::Got;
 use dkvs_bulk::terminal::escaped;
@@ -20,7 +18,7 @@ use crate::{elsewhere, input};
 /// Some users expect `find` to search for a text.
 const FIND_HINT: &str = " (HAYSTACK and NEEDLE are names of keys, whose values are used)";
 
-pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let len_max = config(common).value_len_max;
     match op {
         DataOp::Put { key, value, context, ttl } => {
@@ -76,14 +74,14 @@ pub(crate) async fn run(op: &DataOp, common: &Common, out: &mut Output<impl Writ
     }
 }
 
-fn show_latest(got: Got, out: &mut Output<impl Write>) -> Result<(), Failure> {
+fn show_latest(got: Got, out: &mut Output) -> Result<(), Failure> {
     match got.latest() {
         Some(value) => out.value(value, &got),
         None => Err(Failure::NotFound(Box::new(got))),
     }
 }
 
-fn show_siblings(key: &[u8], got: Got, out: &mut Output<impl Write>) -> Result<(), Failure> {
+fn show_siblings(key: &[u8], got: Got, out: &mut Output) -> Result<(), Failure> {
     if got.siblings().iter().any(Option::is_some) {
         out.siblings(key, &got)
     } else {

@@ -8,7 +8,6 @@
 //!
 //! A collection has its type in the place of the value, and then a line for each element.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use dkvs::register::{
@@ -64,11 +63,7 @@ impl<'a> GotJson<'a> {
     }
 }
 
-pub(crate) async fn run(
-    op: &RegisterOp,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(crate) async fn run(op: &RegisterOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     execute(op, common, out).await.map_err(|failure| match op.command.id() {
         // A retry that reaches no server has done nothing itself, but the first attempt may have taken effect.
         Some(id) if failure.class().1 == Exit::Unavailable => {
@@ -78,10 +73,17 @@ pub(crate) async fn run(
     })
 }
 
+/// Connects to the cluster for a command on registers.
+pub(crate) async fn open_client(common: &Common) -> Result<Client, Failure> {
+    let client = Cluster::open_ignoring_quorums(common).await?.client;
+    await_lone_server(&client).await;
+    Ok(client)
+}
+
 /// Waits until a *lone* server, the only one of its cluster, takes part in the votes on registers. On a new disk it
 /// does so only after a delay that exceeds the default timeout, which would fail a command started at the same time.
 /// Any failure here is left for the command to report.
-pub(crate) async fn await_lone_server(client: &Client) {
+async fn await_lone_server(client: &Client) {
     let ring = client.ring();
     if ring.servers().len() != 1 {
         return;
@@ -97,15 +99,10 @@ pub(crate) async fn await_lone_server(client: &Client) {
     }
 }
 
-async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let open = async || {
-        let client = Cluster::open_for_registers(common).await?.client;
-        await_lone_server(&client).await;
-        Ok::<_, Failure>((client.register(op.db, op.command.key().clone()), client))
-    };
+async fn execute(op: &RegisterOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     match &op.command {
         RegisterCommand::Get { key, with_version } => {
-            let (_, client) = open().await?;
+            let client = open_client(common).await?;
             match get(&client, op.db, key, *with_version, common, out).await {
                 Err(failure) => {
                     Err(elsewhere::with_kind(failure, &client, Space::Database(op.db), key, common).await)
@@ -113,22 +110,25 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
                 Ok(()) => Ok(()),
             }
         }
-        RegisterCommand::Set { value, ttl, if_absent, options, .. } => {
+        RegisterCommand::Set { key, value, ttl, if_absent, options } => {
             let value = input::load(value, STRING_LEN_MAX)?;
-            let (register, client) = open().await?;
+            let client = open_client(common).await?;
+            let register = client.register(op.db, key.clone());
             let Changed { version, .. } =
                 apply(&client, register.set(value), *if_absent, *ttl, options).await?;
             show(out, None, version.to_string().as_bytes(), &json!({"ok": true, "version": version}))
         }
-        RegisterCommand::Add { amount, ttl, if_absent, options, with_version, .. } => {
-            let (register, client) = open().await?;
+        RegisterCommand::Add { key, amount, ttl, if_absent, options, with_version } => {
+            let client = open_client(common).await?;
+            let register = client.register(op.db, key.clone());
             let Changed { version, result: sum, .. } =
                 apply(&client, register.add(*amount), *if_absent, *ttl, options).await?;
             let json = json!({"ok": true, "sum": sum, "version": version});
             show(out, with_version.then_some(version), sum.to_string().as_bytes(), &json)
         }
-        RegisterCommand::Delete { options, .. } => {
-            let (register, client) = open().await?;
+        RegisterCommand::Delete { key, options } => {
+            let client = open_client(common).await?;
+            let register = client.register(op.db, key.clone());
             let Changed { version, result: existed, .. } =
                 apply(&client, register.delete(), false, None, options).await?;
             match out.format() {
@@ -146,7 +146,7 @@ async fn get(
     key: &Bytes,
     with_version: bool,
     common: &Common,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let Some(got) = get_to_show(&client.register(db, key.clone()), key).await? else {
         return Err(elsewhere::missing_register(client, db, key, common).await);
@@ -192,7 +192,7 @@ pub(crate) fn collection_of(key: &[u8], got: &Versioned) -> Result<Option<Collec
 }
 
 pub(crate) fn show_collection(
-    out: &mut Output<impl Write>,
+    out: &mut Output,
     version: Option<u64>,
     collection: &Collection,
     json: &impl Serialize,
@@ -227,7 +227,7 @@ pub(crate) fn show_collection(
 }
 
 pub(crate) fn show(
-    out: &mut Output<impl Write>,
+    out: &mut Output,
     version: Option<u64>,
     result: &[u8],
     json: &impl Serialize,

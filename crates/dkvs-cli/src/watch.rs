@@ -8,7 +8,6 @@
 //! ```
 
 use std::ffi::OsStr;
-use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
@@ -30,7 +29,7 @@ use crate::merging::check_plain;
 use crate::output::{Format, Output, note_siblings, state_json, write_json};
 use crate::program::signals::{Signals, die_of};
 use crate::program::{Program, ended_by};
-use crate::register::{GotJson, await_lone_server, collection_of};
+use crate::register::{GotJson, collection_of, open_client};
 
 /// One state of a quorum key or a register.
 struct State {
@@ -46,7 +45,7 @@ struct Exec<'a> {
     signals: Signals,
 }
 
-pub(crate) async fn run(op: &WatchOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(crate) async fn run(op: &WatchOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let Some(db) = op.db else {
         let after =
             after::<Cursor>(op, "a cursor as 'watch --json' prints it, or the context of a get or put")?;
@@ -55,8 +54,7 @@ pub(crate) async fn run(op: &WatchOp, common: &Common, out: &mut Output<impl Wri
         return follow(op, states, |got| of_key(&op.key, &got, common), out).await;
     };
     let after = after(op, "a version as 'register get --with-version' prints it, or 0 for no value")?;
-    let client = Cluster::open_for_registers(common).await?.client;
-    await_lone_server(&client).await;
+    let client = open_client(common).await?;
     let register = client.register(db, op.key.clone());
     let states = after.map_or_else(|| register.watch(), |after| register.watch_after(after));
     follow(op, states, |found| of_register(&op.key, found), out).await
@@ -71,7 +69,7 @@ async fn follow<T: Send + 'static>(
     op: &WatchOp,
     mut states: Watch<T>,
     describe: impl Fn(T) -> Result<State, Failure>,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let mut exec = match &op.exec {
         Some(command) => Some(Exec { command, signals: Signals::catch()? }),

@@ -12,6 +12,7 @@ use dkvs::cluster::Zone;
 use dkvs::servers::Host;
 
 use super::numbers::{count, run_time};
+use super::taking_value;
 use crate::failure::Failure;
 
 const CLUSTER_HELP: &str = "\
@@ -257,16 +258,6 @@ pub(super) fn split_names(
     words: impl IntoIterator<Item = OsString>,
     program: &clap::Command,
 ) -> Vec<OsString> {
-    let takes_value = |word: &str| {
-        let is_it = |option: &clap::Arg| {
-            let names = [
-                option.get_long().map(|long| format!("--{long}")),
-                option.get_short().map(|short| format!("-{short}")),
-            ];
-            names.iter().flatten().any(|name| name == word)
-        };
-        program.get_arguments().any(|option| is_it(option) && option.get_action().takes_values())
-    };
     // `path` collects the program's name, the operation and the command, as far as they have been read.
     let mut path: Vec<String> = Vec::new();
     let mut split = Vec::new();
@@ -274,7 +265,7 @@ pub(super) fn split_names(
     for word in words {
         let text = word.to_string_lossy().into_owned();
         let is_argument = !is_value && !text.starts_with('-');
-        is_value = !is_value && takes_value(&text);
+        is_value = !is_value && taking_value(program, &text).is_some();
         let has_no_ports = |command: &str| ["set", "remove-machine", "replace-machine"].contains(&command);
         let takes_servers =
             matches!(&path[..], [_, op, command] if op == "cluster" && !has_no_ports(command));

@@ -307,6 +307,15 @@ pub(crate) fn is_key(argument: &Arg) -> bool {
     ["key", "keys", "dest", "haystack", "needle", "prefix"].contains(&argument.get_id().as_str())
 }
 
+/// The option with this name, if a value follows it as the next word.
+pub(crate) fn taking_value<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
+    let takes_value = |option: &&Arg| option.get_action().takes_values();
+    command.get_opts().filter(takes_value).find(|option| {
+        let is_long = option.get_long().is_some_and(|long| word.strip_prefix("--") == Some(long));
+        is_long || option.get_short().is_some_and(|short| word.strip_prefix('-') == Some(&short.to_string()))
+    })
+}
+
 impl Common {
     /// Whether a sloppy quorum is allowed; `None` if the cluster decides.
     pub(crate) fn sloppy(&self) -> Option<bool> {

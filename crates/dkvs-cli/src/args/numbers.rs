@@ -4,7 +4,6 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use dkvs::TTL_MAX;
-use dkvs_core::numbering::{self, NoNamespace};
 
 /// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -24,10 +23,6 @@ pub(super) fn length(text: &str) -> Result<u64, String> {
 
 pub(super) fn amount(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| format!("it must be a whole number from {} to {}", i64::MIN, i64::MAX))
-}
-
-pub(super) fn namespace(text: &str) -> Result<u8, NoNamespace> {
-    numbering::parse_namespace(text)
 }
 
 pub(super) fn version(text: &str) -> Result<u64, String> {

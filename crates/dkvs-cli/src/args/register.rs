@@ -6,9 +6,10 @@ use bytes::Bytes;
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use dkvs::register::OperationId;
+use dkvs_core::numbering::parse_namespace;
 
 use super::bytes;
-use super::numbers::{amount, namespace, ttl, version};
+use super::numbers::{amount, ttl, version};
 use crate::input::ValueArg;
 
 const REGISTER_HELP: &str = "\
@@ -35,7 +36,7 @@ pub(crate) struct RegisterOp {
     pub(crate) command: RegisterCommand,
 
     /// The namespace of the register, 0 to 15
-    #[arg(long, global = true, value_name = "NAMESPACE", default_value = DB_DEFAULT, value_parser = namespace)]
+    #[arg(long, global = true, value_name = "NAMESPACE", default_value = DB_DEFAULT, value_parser = parse_namespace)]
     #[arg(allow_negative_numbers = true, display_order = 99)]
     pub(crate) db: u8,
 }

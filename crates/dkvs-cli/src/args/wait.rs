@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::ValueHint;
+use dkvs_core::numbering::parse_namespace;
 
 use super::bytes;
-use super::numbers::{count, namespace, timeout};
+use super::numbers::{count, timeout};
 
 const WATCH_HELP: &str = "\
 It prints the present state and then each later one, as OK VALUE or NONE. It
@@ -52,7 +53,7 @@ pub(crate) struct WatchOp {
     #[arg(value_parser = bytes())]
     pub(crate) key: Bytes,
     /// Watch the register in this namespace, 0 to 15
-    #[arg(long, value_name = "NAMESPACE", value_parser = namespace, allow_negative_numbers = true)]
+    #[arg(long, value_name = "NAMESPACE", value_parser = parse_namespace, allow_negative_numbers = true)]
     pub(crate) db: Option<u8>,
     /// Begin after this state: a cursor of watch, the context of a get or put, or a register's version
     #[arg(long, value_name = "CURSOR")]
@@ -75,7 +76,8 @@ pub(crate) struct LockOp {
     #[arg(last = true, required = true, value_name = "COMMAND", value_hint = ValueHint::CommandName)]
     pub(crate) command: Vec<OsString>,
     /// The namespace of the register, 0 to 15
-    #[arg(long, value_name = "NAMESPACE", default_value = "1", value_parser = namespace, allow_negative_numbers = true)]
+    #[arg(long, value_name = "NAMESPACE", default_value = "1", value_parser = parse_namespace)]
+    #[arg(allow_negative_numbers = true)]
     pub(crate) db: u8,
     /// The lease, from 100ms to 24h. Others wait this long for a holder that has died
     #[arg(long, value_name = "D", default_value = "10s", value_parser = timeout, allow_hyphen_values = true)]

@@ -23,7 +23,6 @@ mod sample;
 
 mod report;
 
-use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,7 +42,7 @@ use crate::output::Output;
 /// time.
 const THREADS_MAX: usize = 256;
 
-pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let (sender, mut samples) = mpsc::unbounded_channel();
     let mut clients = JoinSet::new();
     let threads =

@@ -1,6 +1,5 @@
 //! The display of a benchmark: its progress on a terminal, then its results.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -120,12 +119,7 @@ impl LatenciesJson {
 }
 
 /// Shows the results. The benchmark fails if it read a wrong value or no operation succeeded.
-pub(super) fn show(
-    op: &BenchOp,
-    sample: &Sample,
-    time: Duration,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(super) fn show(op: &BenchOp, sample: &Sample, time: Duration, out: &mut Output) -> Result<(), Failure> {
     let wrong_values = sample.faults.get(WRONG_VALUE).map_or(0, |faults| faults.latencies.len());
     let all = sample.all();
     let ended = if wrong_values > 0 {
@@ -175,7 +169,7 @@ fn write_results(
     sample: &Sample,
     all: &Histogram<u64>,
     time: Duration,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let quantiles = [0.5, 0.95, 0.99, 0.999];
     let heading = ["OPERATION", "OPS", "OPS/S", "MEAN", "P50", "P95", "P99", "P99.9", "MAX"];

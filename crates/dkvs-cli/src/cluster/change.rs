@@ -5,7 +5,6 @@
 //! will never return. An *epoch* is the number of a view.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::time::Duration;
 
 use dkvs::cluster::{self, ChangeError, ClusterStatus, Layout, MemberState, Moving, ServerEntry, View};
@@ -64,7 +63,7 @@ pub(super) async fn run(
     client: &Client,
     command: &ClusterCommand,
     is_dry_run: bool,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let status = client.cluster().await?;
     let Plan { operation, lost, next } = plan(&status, command)?;
@@ -148,7 +147,7 @@ pub(super) async fn recover_registers(
     client: &Client,
     is_sure: bool,
     is_dry_run: bool,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     if !client.has_registers() {
         return Err(Failure::NotChanged(

@@ -8,8 +8,6 @@ mod renumber;
 
 mod status;
 
-use std::io::Write;
-
 use dkvs::ClusterStatus;
 use dkvs::cluster::Layout;
 use dkvs_bulk::terminal::grouped;
@@ -20,14 +18,8 @@ use crate::connect::Cluster;
 use crate::failure::Failure;
 use crate::output::{Output, names};
 
-pub(crate) async fn run(
-    op: &ClusterOp,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
-    // N, R and W apply only to reads and writes.
-    let common = Common { n: None, r: None, w: None, ..common.clone() };
-    let client = Cluster::open(&common).await?.client;
+pub(crate) async fn run(op: &ClusterOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
+    let client = Cluster::open_ignoring_quorums(common).await?.client;
     // The list of servers may be old, and name servers that have left.
     let refreshed = client.refresh().await;
     if let ClusterCommand::Status { wait } = op.command {

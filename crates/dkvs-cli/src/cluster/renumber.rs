@@ -1,6 +1,6 @@
 //! `cluster renumber`: opens the closed Redis databases 0 to 15 of an upgraded cluster.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 
 use dkvs::{Client, Numbering};
 use dkvs_bulk::terminal::note;
@@ -22,7 +22,7 @@ pub(super) async fn run(
     client: &Client,
     is_sure: bool,
     is_dry_run: bool,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let ring = client.ring();
     if ring.features().numbering() == Numbering::Bundles {

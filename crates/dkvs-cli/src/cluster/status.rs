@@ -2,7 +2,6 @@
 //! server is *lost* if the operator has declared that its disk will never return.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use dkvs::cluster::{Layout, MemberState, View};
@@ -54,11 +53,7 @@ struct ServerJson {
     down_ms: Option<u64>,
 }
 
-pub(super) fn show(
-    client: &Client,
-    status: &ClusterStatus,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(super) fn show(client: &Client, status: &ClusterStatus, out: &mut Output) -> Result<(), Failure> {
     match out.format() {
         Format::Text | Format::Raw => {
             let view = &status.view;

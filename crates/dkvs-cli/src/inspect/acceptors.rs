@@ -2,7 +2,6 @@
 //! *vote* is the state that one of them has accepted in Paxos. Reading the votes changes none.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 
 use bytes::Bytes;
 use dkvs::register::{BUNDLES, Ballot, RegisterReport, StateReport, Voting};
@@ -45,7 +44,7 @@ pub(super) async fn run(
     stored: u8,
     key: &Bytes,
     common: &Common,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let is_bundle = BUNDLES.contains(&stored);
     let register = if is_bundle { &Bytes::copy_from_slice(&bundle_key(stored)) } else { key };

@@ -1,7 +1,6 @@
 //! The part of `status` that is about bundles: their keys, and how full each one is.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 
 use dkvs::register::{BUNDLES, RegisterStatus, Voting};
 use dkvs::{Client, Ring};
@@ -78,7 +77,7 @@ async fn ask(
     Some(BundleStatus { db, keys, bytes, bytes_max: BUNDLE_LEN_MAX, owners })
 }
 
-pub(super) fn write_table(bundles: &[BundleStatus], out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(super) fn write_table(bundles: &[BundleStatus], out: &mut Output) -> Result<(), Failure> {
     if bundles.is_empty() {
         return Ok(());
     }

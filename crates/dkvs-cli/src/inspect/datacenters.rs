@@ -1,6 +1,5 @@
 //! The part of `status` that is about datacenters.
 
-use std::io::Write;
 use std::time::Duration;
 
 use dkvs::datacenters::Datacenter;
@@ -50,7 +49,7 @@ fn copies_reached(ring: &Ring, status: &Status, datacenter: &Datacenter) -> usiz
 pub(super) fn write_table(
     ring: &Ring,
     datacenters: &[DatacenterJson],
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     if datacenters.is_empty() {
         return Ok(());

@@ -52,7 +52,7 @@ enum ValueTextJson<'a> {
     Hex(String),
 }
 
-pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, out: &mut Output) -> Result<(), Failure> {
     let format = out.format();
     let ring = client.ring();
     match format {
@@ -90,11 +90,7 @@ pub(super) async fn run(client: &Client, out: &mut Output<impl Write>) -> Result
     if answered { Ok(()) } else { Err(Failure::NobodyAnswered) }
 }
 
-fn write_dump(
-    name: &ServerName,
-    dumped: Result<Dump, String>,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+fn write_dump(name: &ServerName, dumped: Result<Dump, String>, out: &mut Output) -> Result<(), Failure> {
     out.text(format_args!("{name}:\n"))?;
     match dumped {
         Ok(mut dump) => {
@@ -110,11 +106,7 @@ fn write_dump(
     }
 }
 
-fn write_dump_json(
-    name: &ServerName,
-    dumped: Result<Dump, String>,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+fn write_dump_json(name: &ServerName, dumped: Result<Dump, String>, out: &mut Output) -> Result<(), Failure> {
     match dumped {
         Ok(mut dump) => {
             let keys = dump.pairs;

@@ -6,7 +6,6 @@
 //! hints of the key, or if they do not answer.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 
 use bytes::Bytes;
 use dkvs::{Dot, HintReport, KeyReport, Partition, Position, Ring, SiblingReport, SiblingState};
@@ -38,7 +37,7 @@ pub(crate) async fn run(
     cluster: &Cluster,
     key: &Bytes,
     common: &Common,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let copies = Copies::ask(&cluster.client, key, connect::copies(&cluster.client)).await;
     let failure = if copies.has_answer() { None } else { Some(Failure::NobodyAnswered) };
@@ -71,12 +70,7 @@ fn are_equal(copies: &Copies) -> bool {
 }
 
 /// Writes the record and hints of each server. `noun` labels the siblings that hold a value.
-fn write_owners(
-    key: &Bytes,
-    copies: &Copies,
-    noun: &str,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+fn write_owners(key: &Bytes, copies: &Copies, noun: &str, out: &mut Output) -> Result<(), Failure> {
     let Copies { ring, owners, others, .. } = copies;
     let position = Position::of_key(key);
     let partition = Partition::of_key(key);
@@ -132,12 +126,7 @@ fn verdict(key: &Bytes, copies: &Copies) -> String {
     }
 }
 
-fn write_hints(
-    ring: &Ring,
-    report: &KeyReport,
-    noun: &str,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+fn write_hints(ring: &Ring, report: &KeyReport, noun: &str, out: &mut Output) -> Result<(), Failure> {
     for hint in &report.hints {
         let Some(target) = ring.servers().get(hint.target).map(|entry| &entry.name) else { continue };
         out.text(format_args!("  hint for {target}: {}, {} bytes\n", hint_hash(hint), hint.bytes))?;
@@ -153,7 +142,7 @@ fn write_record(
     siblings: &[SiblingReport],
     clock_ms: u64,
     noun: &str,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let mut rows = Vec::new();
     if out.is_verbose() {

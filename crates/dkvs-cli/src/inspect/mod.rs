@@ -31,7 +31,6 @@ mod top;
 
 mod top_activity;
 
-use std::io::Write;
 use std::time::Duration;
 
 use dkvs_browse::Space;
@@ -49,11 +48,7 @@ const AT_A_GLANCE: usize = 8;
 /// Longest wait for a newer list of servers.
 const REFRESH_TIME_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(
-    op: &InspectOp,
-    common: &Common,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(crate) async fn run(op: &InspectOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     if let InspectOp::Status { .. } | InspectOp::Top | InspectOp::Explain { .. } = op {
         require_admin(common)?;
     }

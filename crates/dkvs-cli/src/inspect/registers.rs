@@ -1,7 +1,6 @@
 //! The part of `status` that is about registers. The text leaves it out while nobody uses them.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 
 use dkvs::register::{RefusalReason, RegisterStatus, Voting};
 use dkvs::{Client, HealthState, Numbering, Ring, ServerHealth};
@@ -43,7 +42,7 @@ pub(super) fn write_table(
     ring: &Ring,
     statuses: &[Option<RegisterStatus>],
     bundled: &[BundleKeys],
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     if !statuses.iter().flatten().any(is_in_use) {
         return Ok(());

@@ -1,7 +1,5 @@
 //! `ring`: the virtual nodes of the ring, or the preference list of a key.
 
-use std::io::Write;
-
 use bytes::Bytes;
 use dkvs::{Partition, Position, Ring};
 use serde::{Serialize, Serializer};
@@ -10,7 +8,7 @@ use crate::connect::{self, Cluster};
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
-pub(super) fn nodes(ring: &Ring, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(super) fn nodes(ring: &Ring, out: &mut Output) -> Result<(), Failure> {
     match out.format() {
         Format::Text | Format::Raw => write_nodes(ring, out),
         Format::Json => {
@@ -22,7 +20,7 @@ pub(super) fn nodes(ring: &Ring, out: &mut Output<impl Write>) -> Result<(), Fai
     }
 }
 
-pub(super) fn write_nodes(ring: &Ring, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(super) fn write_nodes(ring: &Ring, out: &mut Output) -> Result<(), Failure> {
     let servers = ring.servers();
     ring.nodes().iter().try_for_each(|node| {
         out.text(format_args!("{} ({})\n", node.token, servers[node.server].name.ring_text()))
@@ -62,11 +60,7 @@ struct PreferredJson {
     role: &'static str,
 }
 
-pub(super) fn preference_list(
-    cluster: &Cluster,
-    key: &Bytes,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(super) fn preference_list(cluster: &Cluster, key: &Bytes, out: &mut Output) -> Result<(), Failure> {
     let ring = cluster.client.ring();
     let position = Position::of_key(key);
     let partition = Partition::of_key(key);

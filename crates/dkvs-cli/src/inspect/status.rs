@@ -2,7 +2,6 @@
 //! is a detail on stderr. A server *votes* if it takes part in Paxos for registers.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,11 +87,7 @@ pub(super) enum Waited {
 }
 
 /// Shows the status. If `--wait` has timed out, whatever [`unsettled`] still reports counts as a problem too.
-pub(super) async fn run(
-    client: &Client,
-    waited: Waited,
-    out: &mut Output<impl Write>,
-) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, waited: Waited, out: &mut Output) -> Result<(), Failure> {
     let answers = ask_all(client).await;
     let unsettled = if waited == Waited::InVain { unsettled(&answers) } else { None };
     let Answers { ring, reports, registers, bundled, change } = answers;
@@ -220,7 +215,7 @@ fn write_servers(
     rows: &[(&ServerName, ServerHealth)],
     registers: &[Option<RegisterStatus>],
     bundled: &[BundleKeys],
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let mut table = vec![HEADING.map(str::to_owned).to_vec()];
     for (at, (entry, (_, report))) in ring.servers().iter().zip(rows).enumerate() {

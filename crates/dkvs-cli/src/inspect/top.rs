@@ -48,8 +48,9 @@ const NUMBERS: [&str; 8] =
 const OPTIONAL: [&str; 8] = ["COPIED", "DIFFERING", "UPTIME", "EQUAL", "BYTES", "TICK", "HINTS", "REGISTERS"];
 
 /// A column of the table, by which the rows can be sorted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Default)]
 enum SortColumn {
+    #[default]
     Server,
     Keys,
     Bytes,
@@ -71,6 +72,7 @@ struct Row {
 }
 
 /// Everything on the screen.
+#[derive(Default)]
 struct View {
     rows: Vec<Row>,
     problems: Vec<String>,
@@ -94,7 +96,7 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     }
     let screen = Screen::open().map_err(Failure::Stdout)?;
     let mut keys = EventStream::new();
-    let mut view = View::new();
+    let mut view = View::default();
     let mut answers = ask_again_and_again(client.clone(), |client| Box::pin(ask_all(client)));
     let mut activities =
         ask_again_and_again(client.clone(), |client| Box::pin(client.driver().activity(ANSWER_TIME)));
@@ -136,19 +138,6 @@ fn ask_again_and_again<A: Send + 'static>(
 }
 
 impl View {
-    fn new() -> Self {
-        let rows = Vec::new();
-        let problems = Vec::new();
-        Self {
-            rows,
-            problems,
-            change: None,
-            activity: Activity::default(),
-            order: SortColumn::Server,
-            is_reversed: false,
-        }
-    }
-
     fn update(&mut self, Answers { ring, reports, registers, bundled, change }: Answers) {
         self.problems = [problems(&ring, &reports), risks(&ring, &reports)].concat();
         self.change = change;
@@ -455,7 +444,7 @@ mod tests {
 
     #[test]
     fn a_narrow_terminal_loses_whole_columns_and_no_words() {
-        let mut view = View::new();
+        let mut view = View::default();
         view.rows.push(Row::new("192.168.100.100:12345".into(), None, None, None, None));
         view.problems.push("many words ".repeat(10) + "end");
         let lines = |width| view.lines(width, 24).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
@@ -468,7 +457,7 @@ mod tests {
 
     #[test]
     fn every_health_state_fits_80_columns() {
-        let mut view = View::new();
+        let mut view = View::default();
         let row =
             |&state| Row::new("192.168.100.100:12345".into(), Some(Health::new(state, "")), None, None, None);
         view.rows = dkvs::HealthState::REPORTED.iter().map(row).collect();

@@ -1,6 +1,5 @@
 //! The slowest commands and the busiest keys in `top`.
 
-use std::io::Write;
 use std::time::Duration;
 
 use dkvs::Client;
@@ -18,7 +17,7 @@ const FRAME_HEIGHT: usize = 2;
 const SHA_LEN: usize = 6;
 
 /// `top --json`. The client's timeout ends the wait.
-pub(super) async fn write_json(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(super) async fn write_json(client: &Client, out: &mut Output) -> Result<(), Failure> {
     let activity = client.driver().activity(Duration::MAX).await;
     // A busy server reports no activity either, but it answers a refresh.
     if activity.missing.len() == client.ring().servers().len() && client.refresh().await.is_err() {

@@ -18,7 +18,7 @@
 mod json;
 
 use std::fmt;
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::time::Duration;
 
 use clap::error::ErrorKind;
@@ -44,24 +44,22 @@ pub(crate) enum Format {
 }
 
 /// Stdout and the format of answers.
-pub(crate) struct Output<W: Write> {
-    stdout: BufWriter<W>,
+pub(crate) struct Output {
+    stdout: BufWriter<StdoutLock<'static>>,
     is_terminal: bool,
     format: Format,
     verbose: bool,
     is_list: bool,
 }
 
-impl<W: Write> Output<W> {
-    pub(crate) fn new(stdout: W, common: &Common) -> Self
-    where
-        W: IsTerminal,
-    {
+impl Output {
+    pub(crate) fn new(common: &Common) -> Self {
         let format = match (common.raw, common.json) {
             (true, _) => Format::Raw,
             (false, true) => Format::Json,
             (false, false) => Format::Text,
         };
+        let stdout = io::stdout().lock();
         let is_terminal = stdout.is_terminal();
         Self { stdout: BufWriter::new(stdout), is_terminal, format, verbose: common.verbose, is_list: false }
     }

@@ -18,7 +18,7 @@ use rustyline::{Context, Helper};
 use tokio::runtime::Runtime;
 
 use super::words::{Line, quoted};
-use crate::args::{self, Common, is_key};
+use crate::args::{self, Common, is_key, taking_value};
 use crate::connect::Cluster;
 
 /// The time limit of a search for keys. In a large cluster it finds only some.
@@ -174,15 +174,6 @@ pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
 /// obey them.
 fn can_be_typed(text: &str) -> bool {
     !text.contains(is_control)
-}
-
-/// The option with this name, if a value follows it as the next word.
-fn taking_value<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
-    let takes_value = |option: &&Arg| option.get_action().takes_values();
-    command.get_opts().filter(takes_value).find(|option| {
-        let is_long = option.get_long().is_some_and(|long| word.strip_prefix("--") == Some(long));
-        is_long || option.get_short().is_some_and(|short| word.strip_prefix('-') == Some(&short.to_string()))
-    })
 }
 
 fn options(command: &Command) -> Vec<String> {

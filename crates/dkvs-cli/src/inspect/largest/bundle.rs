@@ -1,7 +1,6 @@
 //! `largest --db`: the keys and the prefixes that use most of a bundle's space.
 
 use std::cmp::Reverse;
-use std::io::Write;
 
 use dkvs::Client;
 use dkvs::register::BUNDLES;
@@ -33,7 +32,7 @@ pub(in crate::inspect) async fn run(
     db: u8,
     space: Space,
     count: u8,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     let stored = match space {
         Space::Database(stored) if BUNDLES.contains(&stored) => stored,
@@ -97,7 +96,7 @@ impl Contents {
         })
     }
 
-    fn write(&self, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    fn write(&self, out: &mut Output) -> Result<(), Failure> {
         let Self { db, len, .. } = *self;
         let keys = keys_text(self.key_count);
         let full = percent(len, BUNDLE_LEN_MAX);
@@ -133,7 +132,7 @@ fn keys_text(count: u64) -> String {
 fn write_table<const COLUMNS: usize>(
     heading: [&str; COLUMNS],
     rows: impl ExactSizeIterator<Item = [String; COLUMNS]>,
-    out: &mut Output<impl Write>,
+    out: &mut Output,
 ) -> Result<(), Failure> {
     if rows.len() == 0 {
         return Ok(());

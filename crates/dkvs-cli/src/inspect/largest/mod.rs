@@ -4,8 +4,6 @@ pub(super) mod bundle;
 
 mod prefixes;
 
-use std::io::Write;
-
 use dkvs::Client;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, LargeCollection};
 use dkvs_bulk::terminal::{aligned, escaped, grouped, note};
@@ -16,7 +14,7 @@ use serde_json::json;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
-pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, count: u8, out: &mut Output) -> Result<(), Failure> {
     let mut largest = client.largest_collections().await?;
     largest.collections.truncate(count.into());
     for server in &largest.unanswered {
