@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::error::ErrorKind;
-use clap::{ArgAction, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use dkvs_auth::{DatabaseLimit, Role, client_name};
 use dkvs_core::limits::KEY_LEN_MAX;
@@ -189,17 +189,17 @@ pub(crate) struct Keygen {
     pub(crate) output: Option<PathBuf>,
 
     /// Succeed if FILE has a key already, and leave it as it is
-    #[arg(long, action = ArgAction::SetTrue, requires = "file")]
+    #[arg(long, requires = "file")]
     #[arg(conflicts_with_all = ["client", "add", "first", "drop"])]
     pub(crate) if_missing: bool,
 
     /// Make the first key for a cluster that already runs without one. Its servers go on to accept everybody until you
     /// drop secret 0
-    #[arg(long, action = ArgAction::SetTrue, conflicts_with_all = ["client", "add", "first", "drop"])]
+    #[arg(long, conflicts_with_all = ["client", "add", "first", "drop"])]
     pub(crate) open: bool,
 
     /// Add a secret to the file. Servers accept it when they have a copy of the file and got SIGHUP
-    #[arg(long, action = ArgAction::SetTrue, conflicts_with_all = ["client", "first", "drop"])]
+    #[arg(long, conflicts_with_all = ["client", "first", "drop"])]
     pub(crate) add: bool,
 
     /// Use the secret with this number from now on
@@ -251,7 +251,7 @@ pub(crate) struct Flags {
 
     /// Let other machines reach servers and front ends without a cluster key. Anybody on the network can then read and
     /// write all data
-    #[arg(long, action = ArgAction::SetTrue, help_heading = "Security")]
+    #[arg(long, help_heading = "Security")]
     pub(crate) insecure: bool,
 
     /// The directory for the data [default: ./dkvs-data/local for a local cluster, ./dkvs-data/IP-PORT for one server]
@@ -259,7 +259,7 @@ pub(crate) struct Flags {
     pub(crate) data_dir: Option<PathBuf>,
 
     /// Keep all data in memory only, and lose it when the server stops
-    #[arg(long, action = ArgAction::SetTrue, help_heading = "Data")]
+    #[arg(long, help_heading = "Data")]
     pub(crate) memory: bool,
 
     /// When the server acknowledges a write [default: fsync]
@@ -312,7 +312,7 @@ pub(crate) struct Flags {
     pub(crate) redis_announce: Option<String>,
 
     /// Let Redis clients delete all keys with FLUSHALL [default: yes for a local cluster, no for one server]
-    #[arg(long, action = ArgAction::SetTrue, help_heading = "Front ends")]
+    #[arg(long, help_heading = "Front ends")]
     pub(crate) redis_flush: bool,
 
     /// Serve the live page, metrics and keys by HTTP here; off for none [default: 127.0.0.1:8080 or the next free port

@@ -239,10 +239,9 @@ impl Config {
     pub(crate) fn read_under(path: &Path, overrides: &Table) -> anyhow::Result<Self> {
         let unreadable = || format!("cannot read the configuration file {}", path.display());
         check_path("--config", path, Path::new(""))?;
-        let bytes = crate::small_file::read(path).with_context(unreadable)?;
-        let text = text::decode(&bytes).with_context(unreadable)?;
+        let text = crate::small_file::read(path).with_context(unreadable)?;
         // The file is first parsed alone, because errors from the merged table would have no line numbers.
-        let Self { revoked, .. } = Self::parse(text, &path.display().to_string())?;
+        let Self { revoked, .. } = Self::parse(&text, &path.display().to_string())?;
         let mut table: Table = text.parse()?;
         table.extend(overrides.clone());
         let mut config: Self = table.try_into()?;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::args::{BASE_PORT_DEFAULT, HealthCheck};
 use crate::config::Config;
 use crate::front_ends::reachable;
-use crate::settings::accepted;
+use crate::settings::server_keys;
 use crate::{environment, listen};
 
 /// The file with which the packages start the service.
@@ -48,8 +48,7 @@ pub(crate) fn run(plan: &HealthCheck) -> anyhow::Result<()> {
 fn settings(plan: &HealthCheck, file: Option<&Path>) -> anyhow::Result<(Config, Keys)> {
     let mut config = environment::load_config(file)?;
     config.cluster_key = plan.cluster_key.clone().or(config.cluster_key);
-    let keys =
-        accepted(&config)?.map_or_else(Keys::open, |(secrets, revoked)| Keys::server(secrets, revoked));
+    let keys = server_keys(&config)?;
     Ok((config, keys))
 }
 

@@ -108,8 +108,7 @@ impl Settings {
         config.http_hosts.iter().try_for_each(|name| check_host(name))?;
         listen::check_hosts(&config)?;
         let endpoint = EndpointConfig {
-            keys: accepted(&config)?
-                .map_or_else(Keys::open, |(secrets, revoked)| Keys::server(secrets, revoked)),
+            keys: server_keys(&config)?,
             datagram_len_max: config.datagram_len_max,
             calls_max: config.calls_max,
             requests_max: config.requests_max,
@@ -271,6 +270,11 @@ fn announced(text: &str) -> anyhow::Result<dkvs_redis::Address> {
     let name: ServerName =
         text.parse().with_context(|| format!("redis_announce must be HOST:PORT, not {text:?}"))?;
     Ok(dkvs_redis::Address { host: name.host().to_string(), port: name.port() })
+}
+
+/// The keys of a server with this configuration.
+pub(crate) fn server_keys(config: &Config) -> anyhow::Result<Keys> {
+    Ok(accepted(config)?.map_or_else(Keys::open, |(secrets, revoked)| Keys::server(secrets, revoked)))
 }
 
 /// Reads the cluster's secrets and the names of revoked clients. `None` without a cluster key.

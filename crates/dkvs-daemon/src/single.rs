@@ -211,11 +211,9 @@ fn configured_ring<'a>(
 
 fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerList, Source)> {
     let path = file.unwrap_or(Path::new(RING_FILE_DEFAULT));
-    let unreadable = || format!("cannot read the ring file {}", path.display());
     match crate::small_file::read(path) {
-        Ok(bytes) => {
-            let text = dkvs_core::text::decode(&bytes).with_context(unreadable)?;
-            let list = servers::parse(text, &path.display().to_string())?;
+        Ok(text) => {
+            let list = servers::parse(&text, &path.display().to_string())?;
             for clash in list.zone_clashes() {
                 tracing::warn!(
                     "{}: {clash}. If the cluster has data, leave the file as it is, and make them one zone with \
@@ -229,7 +227,7 @@ fn read_ring(name: &ServerName, file: Option<&Path>) -> anyhow::Result<(ServerLi
         Err(error) if error.kind() == ErrorKind::NotFound && file.is_none() => {
             Ok((alone(name)?, Source::Alone))
         }
-        Err(error) => Err(error).with_context(unreadable),
+        Err(error) => Err(error).with_context(|| format!("cannot read the ring file {}", path.display())),
     }
 }
 

@@ -51,10 +51,9 @@ pub(super) fn from_arguments(hosts: &[String], port: u16) -> anyhow::Result<Serv
 /// Reads a file with a `HOST[=ZONE]` in each line. It may have empty lines and comments.
 pub(super) fn read(path: &Path, port: u16) -> anyhow::Result<ServerList> {
     check_path("--hosts-file", path, Path::new(""))?;
-    let unreadable = || format!("cannot read {}", path.display());
-    let bytes = crate::small_file::read(path).with_context(unreadable)?;
+    let hosts = crate::small_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let mut entries = Vec::new();
-    for (number, line) in (1..).zip(text::lines(text::decode(&bytes).with_context(unreadable)?)) {
+    for (number, line) in (1..).zip(text::lines(&hosts)) {
         let content = line.split('#').next().unwrap_or(line).trim();
         if !content.is_empty() {
             entries

@@ -28,7 +28,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use dkvs_auth::Secrets;
 use dkvs_core::ring::servers;
-use dkvs_core::text;
 
 use self::machines::Network;
 use self::ports::Ports;
@@ -142,8 +141,8 @@ fn write(
 /// The number of servers per machine and their COUNT of virtual nodes, if an earlier call has chosen them. They are
 /// kept because that cluster may be running.
 fn earlier_sizes(directory: &Path) -> Option<(u16, u32)> {
-    let bytes = crate::small_file::read(&directory.join("servers.txt")).ok()?;
-    let list = servers::parse(text::decode(&bytes).ok()?, "servers.txt").ok()?;
+    let text = crate::small_file::read(&directory.join("servers.txt")).ok()?;
+    let list = servers::parse(&text, "servers.txt").ok()?;
     let first = list.iter().next()?;
     let count = list.iter().filter(|entry| entry.name.host() == first.name.host()).count();
     Some((count.try_into().ok()?, first.nodes))
