@@ -3,7 +3,7 @@
 //! A put with an unknown outcome is retried, and may be applied twice. So each put has an id, called its *name*, which
 //! by default is a hash of its key and value. Puts with the same name collapse into one.
 
-use dkvs::register::{self, Change, Kind, Register};
+use dkvs::register::{self, Change, Kind, Register, RegisterError};
 use dkvs::{Bytes, Got, Position, Put, WallMs};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::membership::features::CHANGE_ABOVE_PROTOCOL;
@@ -118,6 +118,15 @@ pub(crate) async fn set(
         Some(expires) => set.expires_at(expires),
         None => set,
     })
+}
+
+/// Sends a change of a register. Returns `false` if its condition does not hold.
+pub(crate) async fn try_change(change: Change<()>) -> Result<bool, Error> {
+    match change.await {
+        Ok(_) => Ok(true),
+        Err(RegisterError::Conflict { .. }) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Refuses a version that the cluster cannot exceed. It sends nothing, so a plan finds the same as the write.

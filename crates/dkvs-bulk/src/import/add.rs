@@ -9,15 +9,16 @@
 //! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
 //! because fencing tokens from before the export may still be in use. A bundle is written only if no key is lost.
 
-use dkvs::register::{self, RegisterError};
-use dkvs::{Bytes, Context, Version};
+use dkvs::{Bytes, Context, Version, register};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
 
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
-use crate::cluster::{Cluster, KeyJob, change_for, check_version, create_collection, has_live, put, set};
+use crate::cluster::{
+    Cluster, KeyJob, change_for, check_version, create_collection, has_live, put, set, try_change,
+};
 use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::has_expired;
@@ -170,12 +171,11 @@ async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Res
     if matches!(value, Payload::Large(_)) && cluster.retry(|| fetch(&register)).await?.is_some() {
         return Ok(Added::Taken);
     }
-    let write = async || match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
-        Ok(_) => Ok(Added::Register),
-        Err(RegisterError::Conflict { .. }) => Ok(Added::Taken),
-        Err(error) => Err(Error::from(error)),
+    let write = async || {
+        let set = set(&register, kind, &value, expires).await?;
+        try_change(set.if_absent().above(version)).await
     };
-    cluster.retry(write).await
+    Ok(if cluster.retry(write).await? { Added::Register } else { Added::Taken })
 }
 
 /// Stores a bundle if that only adds keys, and returns their number.

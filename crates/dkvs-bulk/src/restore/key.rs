@@ -10,7 +10,7 @@
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
-use dkvs::register::{self, Register, RegisterError};
+use dkvs::register::{self, Register};
 use dkvs::{Bytes, Context};
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
@@ -18,7 +18,8 @@ use dkvs_proto::message::run::RunOutcome;
 use super::compare::{self, Effect};
 use super::merge::Pair;
 use crate::cluster::{
-    Cluster, KeyJob, change_for, check_version, create_collection, put, set, store_collection, values_len,
+    Cluster, KeyJob, change_for, check_version, create_collection, put, set, store_collection, try_change,
+    values_len,
 };
 use crate::error::Error;
 use crate::format::{Content, Holds, Name, RegisterLine, Sibling};
@@ -205,11 +206,7 @@ impl Visit<'_> {
         let write = async || {
             let set = set(register, kind, value, expires).await?.above(above).id(*id);
             let set = if self.pass == Pass::Fill { set.if_absent() } else { set };
-            match set.await {
-                Ok(_) => Ok(true),
-                Err(RegisterError::Conflict { .. }) => Ok(false),
-                Err(error) => Err(Error::from(error)),
-            }
+            try_change(set).await
         };
         self.cluster.retry(write).await
     }
