@@ -1,7 +1,7 @@
 //! Which keys of Redis the cluster accepts.
 
 use dkvs::ClientConfig;
-use dkvs::register::{COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX};
 use dkvs_core::register::ELEMENT_LEN_MAX;
 
 /// The two kinds of keys, with their limits. Methods that return a *reason* complete the sentence "left out 3 keys, …".
@@ -33,18 +33,6 @@ impl Keyspace {
         format!("whose values have more than {} bytes", self.value_len_max(kind))
     }
 
-    pub(super) fn element_len_max(self) -> usize {
-        match self {
-            Self::Quorum => VALUE_LEN_MAX,
-            Self::Registers => ELEMENT_LEN_MAX,
-        }
-    }
-
-    /// The reason for a collection with an element that is too long.
-    pub(super) fn long_element(self) -> String {
-        format!("which have an element of more than {} bytes", self.element_len_max())
-    }
-
     /// The reason why no key can have this name, if there is one.
     pub(super) fn misfit_of_name(self, key: &[u8]) -> Option<String> {
         let names = match self {
@@ -55,4 +43,9 @@ impl Keyspace {
         };
         Some(format!("whose names are {names}"))
     }
+}
+
+/// The reason for a collection with an element that is too long.
+pub(super) fn long_element() -> String {
+    format!("which have an element of more than {ELEMENT_LEN_MAX} bytes")
 }

@@ -9,13 +9,14 @@
 use std::collections::{HashMap, VecDeque};
 
 use dkvs::Bytes;
-use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs_resp::Reply;
 
 use super::budget::Budget;
 use super::connection::Redis;
 use super::left_out::NO_MEMORY;
-use super::limits::Keyspace;
+use super::limits::{Keyspace, long_element};
 use super::pieces::{FRAMING_LEN, Pieces, Walk};
 use super::replies::Replies;
 use super::source::Source;
@@ -85,7 +86,6 @@ pub(super) struct Measured {
 /// A collection that is read piece by piece. An element that a scan returns twice counts twice.
 struct Probe<'a> {
     found: &'a mut Measured,
-    kind: Kind,
     pieces: Pieces,
 }
 
@@ -107,7 +107,7 @@ impl Measured {
         let is_too_long =
             if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
         if self.has_long_element {
-            Err(into.long_element())
+            Err(long_element())
         } else if is_too_long {
             Err(into.too_long(kind))
         } else if self.lacks_memory {
@@ -125,8 +125,8 @@ impl Measured {
     }
 
     /// Begins a piecewise read of the collection, with the element lengths that were measured.
-    pub(super) fn pieces(&self, kind: Kind, into: Keyspace) -> Pieces {
-        Pieces::new(self.key.clone(), kind, into, self.len / self.elements.max(1), self.element_len)
+    pub(super) fn pieces(&self, kind: Kind) -> Pieces {
+        Pieces::new(self.key.clone(), kind, self.len / self.elements.max(1), self.element_len)
     }
 
     /// The `COUNT` that fetches all pending entries of a stream, with a margin in case their number has grown.
@@ -172,10 +172,10 @@ pub(super) async fn measure(source: &Source, keys: &[Bytes], into: Keyspace) -> 
             others.push(found);
         }
     }
-    let unsure = estimate_from_memory(source, others, into).await?;
-    probe_all(source, unsure, into).await?;
+    let unsure = estimate_from_memory(source, others).await?;
+    probe_all(source, unsure).await?;
     if into.is_registers() {
-        add_pending(source, &mut measured, into).await?;
+        add_pending(source, &mut measured).await?;
     }
     Ok(measured)
 }
@@ -216,7 +216,6 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Err
 async fn estimate_from_memory<'a>(
     source: &Source,
     keys: Vec<&'a mut Measured>,
-    into: Keyspace,
 ) -> Result<Vec<Probe<'a>>, Error> {
     // `SAMPLES 0` sums all elements, whereas a sample could miss one giant element. But summing blocks Redis, so the
     // largest collections are sampled.
@@ -246,29 +245,29 @@ async fn estimate_from_memory<'a>(
             Kind::STREAM => 0,
             _ => FITTING_MEMORY_MAX,
         };
-        let len_max = into.value_len_max(kind);
-        found.is_too_long = count > len_max / ELEMENT_LEN_MIN;
+        found.is_too_long = count > COLLECTION_LEN_MAX / ELEMENT_LEN_MIN;
         // The memory of a stream is no sign of its length: Redis reports about 1 kB for each pending entry.
         if kind != Kind::STREAM {
-            found.is_too_long |= found.len > TOO_LONG_MEMORY_FACTOR * len_max + count * BOOKKEEPING_MAX;
+            found.is_too_long |=
+                found.len > TOO_LONG_MEMORY_FACTOR * COLLECTION_LEN_MAX + count * BOOKKEEPING_MAX;
             found.has_long_element =
-                found.len > count.max(1).saturating_mul(TOO_LONG_MEMORY_FACTOR * into.element_len_max());
+                found.len > count.max(1).saturating_mul(TOO_LONG_MEMORY_FACTOR * ELEMENT_LEN_MAX);
             found.check_memory(budget);
         }
         if !found.is_ruled_out() && memory.is_none_or(|memory| memory > short) {
-            let mut pieces = Pieces::new(found.key.clone(), kind, into, found.element_len, 0);
+            let mut pieces = Pieces::new(found.key.clone(), kind, found.element_len, 0);
             // The memory bounds the elements' bytes only if it is a full sum, and the type is stored at about its real
             // length.
             let is_memory_a_bound = count <= SUMMED_ELEMENTS_MAX && short > 0;
             pieces.unseen_len_max = memory.filter(|_| is_memory_a_bound).unwrap_or(usize::MAX);
-            unsure.push(Probe { found, kind, pieces });
+            unsure.push(Probe { found, pieces });
         }
     }
     Ok(unsure)
 }
 
 /// Reads collections piece by piece, until each ends or is too long.
-async fn probe_all(source: &Source, probes: Vec<Probe<'_>>, into: Keyspace) -> Result<(), Error> {
+async fn probe_all(source: &Source, probes: Vec<Probe<'_>>) -> Result<(), Error> {
     let mut waiting = VecDeque::from(probes);
     while !waiting.is_empty() {
         let budget = source.budget().await?;
@@ -279,7 +278,7 @@ async fn probe_all(source: &Source, probes: Vec<Probe<'_>>, into: Keyspace) -> R
         let read_pieces = async |replies: &mut Replies<'_>| {
             for mut probe in probes {
                 probe.pieces.read(replies, &mut |_| Ok(())).await?;
-                if probe.needs_more(budget, into) {
+                if probe.needs_more(budget) {
                     waiting.push_front(probe);
                 }
             }
@@ -291,7 +290,7 @@ async fn probe_all(source: &Source, probes: Vec<Probe<'_>>, into: Keyspace) -> R
 }
 
 /// Adds the pending entries of each stream to its length.
-async fn add_pending(source: &Source, measured: &mut [Measured], into: Keyspace) -> Result<(), Error> {
+async fn add_pending(source: &Source, measured: &mut [Measured]) -> Result<(), Error> {
     let redis = &source.redis;
     let budget = source.budget().await?;
     let streams: Vec<_> = measured.iter_mut().filter(|found| found.kind() == Some(Kind::STREAM)).collect();
@@ -306,15 +305,15 @@ async fn add_pending(source: &Source, measured: &mut [Measured], into: Keyspace)
         }
         found.len = found.len.saturating_add(PENDING_LEN.saturating_mul(found.pending));
         found.check_memory(budget);
-        found.is_too_long |= found.len > into.value_len_max(Kind::STREAM);
+        found.is_too_long |= found.len > COLLECTION_LEN_MAX;
     }
     Ok(())
 }
 
 impl Probe<'_> {
     /// Records what the pieces so far have shown, and returns whether another one is needed.
-    fn needs_more(&mut self, budget: Budget, into: Keyspace) -> bool {
-        let Self { found, kind, pieces } = self;
+    fn needs_more(&mut self, budget: Budget) -> bool {
+        let Self { found, pieces } = self;
         // The later read of the value reports that the type has changed.
         if pieces.state == Walk::Replaced {
             return false;
@@ -323,7 +322,7 @@ impl Probe<'_> {
         found.len = if pieces.state == Walk::Ended { len } else { found.len.max(len) };
         found.element_len = pieces.longest_len;
         found.has_long_element = pieces.has_long_element;
-        found.is_too_long = len > into.value_len_max(*kind);
+        found.is_too_long = len > COLLECTION_LEN_MAX;
         found.check_memory(budget);
         pieces.state == Walk::Unfinished && !found.is_ruled_out()
     }

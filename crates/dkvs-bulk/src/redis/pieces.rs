@@ -7,11 +7,11 @@
 //! row, so its pieces must allow for that.
 
 use dkvs::Bytes;
-use dkvs::register::Kind;
+use dkvs::register::{COLLECTION_LEN_MAX, Kind};
 use dkvs_commands::{Element, EntryId, StreamElement};
+use dkvs_core::register::ELEMENT_LEN_MAX;
 
 use super::budget::Budget;
-use super::limits::Keyspace;
 use super::replies::Replies;
 use super::source::Source;
 use super::stream::{ReceivedEntry, read_entry};
@@ -38,7 +38,6 @@ const PIECE_MAX: usize = 1_024;
 pub(super) struct Pieces {
     key: Bytes,
     kind: Kind,
-    element_len_max: usize,
     cursor: usize,
     /// The cursor of a stream.
     next_id: EntryId,
@@ -75,17 +74,10 @@ pub(super) enum Received<'a> {
 impl Pieces {
     /// Starts a walk. `element_len` is an estimate of the mean length. `longest_len` is 0 unless an earlier walk has
     /// measured it.
-    pub(super) fn new(
-        key: Bytes,
-        kind: Kind,
-        into: Keyspace,
-        element_len: usize,
-        longest_len: usize,
-    ) -> Self {
+    pub(super) fn new(key: Bytes, kind: Kind, element_len: usize, longest_len: usize) -> Self {
         Self {
             key,
             kind,
-            element_len_max: into.element_len_max(),
             cursor: 0,
             next_id: EntryId::default(),
             count: PIECE_FIRST,
@@ -161,14 +153,13 @@ impl Pieces {
         Ok(())
     }
 
-    /// Requests one piece after another, until the collection ends or is longer than `len_max`.
+    /// Requests one piece after another, until the collection ends or is too long.
     pub(super) async fn read_all(
         &mut self,
         source: &Source,
-        len_max: usize,
         mut take: impl FnMut(Received<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        while self.state == Walk::Unfinished && self.len <= len_max {
+        while self.state == Walk::Unfinished && self.len <= COLLECTION_LEN_MAX {
             self.plan(source.budget().await?);
             source
                 .redis
@@ -196,12 +187,11 @@ impl Pieces {
             return Err(peer.bad_reply());
         }
         let kind = self.kind;
-        let len_max = self.element_len_max;
         let add = |element: Element<'_>| {
             self.add(element.flat_len(kind));
             take(Received::Element(element))
         };
-        let skipped_len = replies.elements(kind, words, len_max, add).await?;
+        let skipped_len = replies.elements(kind, words, add).await?;
         if skipped_len > 0 {
             self.add(skipped_len);
             self.has_long_element = true;
@@ -220,7 +210,7 @@ impl Pieces {
         for _ in 0..count {
             let entry = read_entry(replies).await?;
             self.add(entry.len.saturating_add(StreamElement::ENTRY_OVERHEAD));
-            self.has_long_element |= entry.len > self.element_len_max;
+            self.has_long_element |= entry.len > ELEMENT_LEN_MAX;
             next_id = entry.id.successor();
             take(Received::Entry(entry))?;
         }

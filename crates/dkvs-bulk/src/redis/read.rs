@@ -8,11 +8,11 @@
 use std::time::Instant;
 
 use dkvs::Bytes;
-use dkvs::register::Kind;
+use dkvs::register::{COLLECTION_LEN_MAX, Kind};
 use dkvs_commands::Element;
 use dkvs_resp::Reply;
 
-use super::limits::Keyspace;
+use super::limits::{Keyspace, long_element};
 use super::measure::Measured;
 use super::outcome::Outcome;
 use super::pieces::{Received, Walk};
@@ -95,8 +95,8 @@ async fn value_and_expiry(
     let ran_at = Instant::now();
     let outcome = match wanted.kind {
         Kind::STRING => string(replies, key, into).await?,
-        Kind::STREAM => Box::pin(read_stream(replies, key, into, wanted.found.has_groups)).await?,
-        kind => collection(replies, key, kind, into).await?,
+        Kind::STREAM => Box::pin(read_stream(replies, key, wanted.found.has_groups)).await?,
+        kind => collection(replies, key, kind).await?,
     };
     Ok(outcome.expiring(ran_at, read_ttl_ms(replies, key).await?))
 }
@@ -109,32 +109,25 @@ async fn string(replies: &mut Replies<'_>, key: &[u8], into: Keyspace) -> Result
     })
 }
 
-async fn collection(
-    replies: &mut Replies<'_>,
-    key: &[u8],
-    kind: Kind,
-    into: Keyspace,
-) -> Result<Outcome, Error> {
-    let len_max = into.value_len_max(kind);
+async fn collection(replies: &mut Replies<'_>, key: &[u8], kind: Kind) -> Result<Outcome, Error> {
     let mut elements = Collector::new(kind, Keep::Elements);
     let take = |element: Element<'_>| {
-        if elements.flat_len() > len_max { Ok(()) } else { Ok(elements.push(element)?) }
+        if elements.flat_len() > COLLECTION_LEN_MAX { Ok(()) } else { Ok(elements.push(element)?) }
     };
     let words = replies.array_of(key).await?;
-    let has_long_element =
-        replies.elements(kind, words.unwrap_or(0), into.element_len_max(), take).await? > 0;
+    let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
     Ok(match words {
         Some(0) => Outcome::Gone,
         None => Outcome::Torn,
-        Some(_) if has_long_element => Outcome::Misfit(into.long_element()),
-        Some(_) => collected(elements, kind, into)?.ok_or_else(|| replies.peer.bad_reply())?,
+        Some(_) if has_long_element => Outcome::Misfit(long_element()),
+        Some(_) => collected(elements, kind)?.ok_or_else(|| replies.peer.bad_reply())?,
     })
 }
 
 /// Finishes a collection. `None` if there is no element, or one was received twice.
-fn collected(elements: Collector, kind: Kind, into: Keyspace) -> Result<Option<Outcome>, Error> {
-    if elements.flat_len() > into.value_len_max(kind) {
-        return Ok(Some(Outcome::Misfit(into.too_long(kind))));
+fn collected(elements: Collector, kind: Kind) -> Result<Option<Outcome>, Error> {
+    if elements.flat_len() > COLLECTION_LEN_MAX {
+        return Ok(Some(Outcome::Misfit(Keyspace::Registers.too_long(kind))));
     }
     Ok(elements.finish()?.map(|value| Outcome::Value(value, None)))
 }
@@ -150,8 +143,8 @@ async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Res
     source.redis.reply_to(&[b"WATCH", key]).await?;
     let outcome = match wanted.kind {
         Kind::STRING => string_in_pieces(source, &wanted.found, into).await?,
-        Kind::STREAM => stream_in_pieces(source, &wanted.found, into).await?,
-        kind => collection_in_pieces(source, &wanted.found, kind, into).await?,
+        Kind::STREAM => stream_in_pieces(source, &wanted.found).await?,
+        kind => collection_in_pieces(source, &wanted.found, kind).await?,
     };
     let commands: [Vec<&[u8]>; 3] = [vec![b"PTTL", key], vec![b"MULTI"], vec![b"EXEC"]];
     let read_end = async |replies: &mut Replies<'_>| {
@@ -181,36 +174,31 @@ async fn string_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> 
     }
 }
 
-async fn collection_in_pieces(
-    source: &Source,
-    found: &Measured,
-    kind: Kind,
-    into: Keyspace,
-) -> Result<Outcome, Error> {
+async fn collection_in_pieces(source: &Source, found: &Measured, kind: Kind) -> Result<Outcome, Error> {
     let mut elements = Collector::new(kind, Keep::Elements);
     let take = |part: Received<'_>| match part {
         Received::Element(element) => Ok(elements.push(element)?),
         Received::Entry(_) => unreachable!("only streams have entries"),
     };
-    let mut pieces = found.pieces(kind, into);
-    pieces.read_all(source, into.value_len_max(kind), take).await?;
+    let mut pieces = found.pieces(kind);
+    pieces.read_all(source, take).await?;
     Ok(match pieces.state {
         Walk::Replaced => Outcome::Torn,
-        _ if pieces.has_long_element => Outcome::Misfit(into.long_element()),
-        Walk::Unfinished | Walk::Ended => collected(elements, kind, into)?.unwrap_or(Outcome::Torn),
+        _ if pieces.has_long_element => Outcome::Misfit(long_element()),
+        Walk::Unfinished | Walk::Ended => collected(elements, kind)?.unwrap_or(Outcome::Torn),
     })
 }
 
 /// Reads a stream's entries in pieces, and then its consumer groups in one reply, because `WATCH` does not notice
 /// changes of groups.
-async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> Result<Outcome, Error> {
-    let mut stream = StreamReader::new(into, found.has_groups);
+async fn stream_in_pieces(source: &Source, found: &Measured) -> Result<Outcome, Error> {
+    let mut stream = StreamReader::new(found.has_groups);
     let take = |part: Received<'_>| match part {
         Received::Entry(entry) => stream.push_entry(entry),
         Received::Element(_) => unreachable!("streams have only entries"),
     };
-    let mut pieces = found.pieces(Kind::STREAM, into);
-    pieces.read_all(source, into.value_len_max(Kind::STREAM), take).await?;
+    let mut pieces = found.pieces(Kind::STREAM);
+    pieces.read_all(source, take).await?;
     let count = found.pending_asked().to_string();
     let command: Vec<&[u8]> = vec![b"XINFO", b"STREAM", &found.key, b"FULL", b"COUNT", count.as_bytes()];
     source.redis.exchange(&[command], async |replies| stream.read_rest(replies, &found.key).await).await

@@ -114,13 +114,12 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Reads an array of `words` strings, and passes its elements to `take`. Skips elements of more than `len_max`
-    /// bytes, and returns the total bytes that DKVS would need to encode those.
+    /// Reads an array of `words` strings, and passes its elements to `take`. Skips elements of more than
+    /// [`ELEMENT_LEN_MAX`] bytes, and returns the total bytes that DKVS would need to encode those.
     pub(super) async fn elements(
         &mut self,
         kind: Kind,
         words: usize,
-        len_max: usize,
         mut take: impl FnMut(Element<'_>) -> Result<(), Error>,
     ) -> Result<usize, Error> {
         let width = RedisType::of_read(kind).width();
@@ -141,7 +140,7 @@ impl<'a> Replies<'a> {
                 let score = str::from_utf8(&second).ok().and_then(|text| text.parse::<f64>().ok());
                 element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.peer.bad_reply())?;
             }
-            if len > len_max {
+            if len > ELEMENT_LEN_MAX {
                 skipped_len += Element::default().flat_len(kind) + len;
             } else {
                 take(element)?;
@@ -268,7 +267,7 @@ mod tests {
         let stream = async |mut bytes: &[u8]| {
             let mut replies = Replies::new(&peer, &mut bytes);
             let words = replies.array_of(b"k").await?.unwrap();
-            replies.elements(Kind::SORTED_SET, words, ELEMENT_LEN_MAX, |_| Ok(())).await
+            replies.elements(Kind::SORTED_SET, words, |_| Ok(())).await
         };
         for len in 0..=reply.len() {
             let is_whole = len == reply.len();

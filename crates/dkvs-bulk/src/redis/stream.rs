@@ -4,13 +4,13 @@
 //! entries. Its maps have gained fields with the releases of Redis. So unknown fields are skipped, and those that an
 //! older release lacks get a default.
 
-use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
 use dkvs_core::register::ELEMENT_LEN_MAX;
 
 use super::from_reply::FromReply;
 use super::left_out::{HIDDEN_GROUPS, LONG_NAME};
-use super::limits::Keyspace;
+use super::limits::{Keyspace, long_element};
 use super::outcome::Outcome;
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
@@ -29,7 +29,6 @@ pub(super) struct ReceivedEntry {
 /// Collects a stream from one `XINFO` reply. For a long stream, the entries are pushed first, from several `XRANGE`
 /// replies.
 pub(super) struct StreamReader {
-    into: Keyspace,
     collector: StreamCollector,
     entries: u64,
     /// Whether the entries were pushed before the `XINFO` reply. That command then has a `COUNT`, which limits each
@@ -48,10 +47,9 @@ pub(super) struct StreamReader {
 pub(super) async fn read_stream(
     replies: &mut Replies<'_>,
     key: &[u8],
-    into: Keyspace,
     has_groups: bool,
 ) -> Result<Outcome, Error> {
-    StreamReader::new(into, has_groups).read_reply(replies, key).await
+    StreamReader::new(has_groups).read_reply(replies, key).await
 }
 
 /// Reads an id, and the list of its fields and values.
@@ -71,10 +69,9 @@ pub(super) async fn read_entry(replies: &mut Replies<'_>) -> Result<ReceivedEntr
 }
 
 impl StreamReader {
-    pub(super) fn new(into: Keyspace, has_groups: bool) -> Self {
+    pub(super) fn new(has_groups: bool) -> Self {
         let collector = StreamCollector::new(Keep::Elements);
         Self {
-            into,
             collector,
             entries: 0,
             has_entries: false,
@@ -86,8 +83,8 @@ impl StreamReader {
 
     pub(super) fn push_entry(&mut self, entry: ReceivedEntry) -> Result<(), Error> {
         self.entries += 1;
-        if entry.len > self.into.element_len_max() {
-            self.misfit = Some(self.into.long_element());
+        if entry.len > ELEMENT_LEN_MAX {
+            self.misfit = Some(long_element());
         }
         self.push(&StreamElement::Entry { id: entry.id, fields: entry.fields })
     }
@@ -249,8 +246,8 @@ impl StreamReader {
         }
         if let Err(error) = self.collector.push(element) {
             self.misfit = Some(misfit_of(error)?);
-        } else if self.collector.flat_len() > self.into.value_len_max(Kind::STREAM) {
-            self.misfit = Some(self.into.too_long(Kind::STREAM));
+        } else if self.collector.flat_len() > COLLECTION_LEN_MAX {
+            self.misfit = Some(Keyspace::Registers.too_long(Kind::STREAM));
         }
         Ok(())
     }
@@ -326,7 +323,7 @@ mod tests {
 
     async fn content(reply: &str) -> Result<Outcome, Error> {
         let peer = Peer::new(RedisUrl::read("redis://redis.invalid").unwrap());
-        read_stream(&mut Replies::new(&peer, &mut reply.as_bytes()), b"k", Keyspace::Registers, true).await
+        read_stream(&mut Replies::new(&peer, &mut reply.as_bytes()), b"k", true).await
     }
 
     #[tokio::test]
