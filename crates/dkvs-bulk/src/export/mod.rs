@@ -24,7 +24,7 @@ use crate::Report;
 use crate::cluster::{Cluster, PARTITIONS};
 use crate::error::{Error, is_transient};
 use crate::format::{Cursor, Header, Section, line};
-use crate::terminal::{Progress, ago, ctrl_c, grouped, note};
+use crate::terminal::{Progress, ago, grouped, note, until_ctrl_c};
 
 /// A cluster, and what there is to export.
 pub struct Export {
@@ -141,10 +141,8 @@ impl Export {
                 ago(now.saturating_sub(started)),
             ));
         }
-        let exported = tokio::select! {
-            exported = self.run(&header, resume.from, false, |line| target.write(line)) => exported,
-            () = ctrl_c() => Err(Error::Interrupted { can_resume: false }),
-        };
+        let lines = self.run(&header, resume.from, false, |line| target.write(line));
+        let exported = until_ctrl_c(Box::pin(lines)).await;
         // Keep the lines of a failed export too: a run with `--resume` goes on after them.
         target.flush()?;
         if exported.is_err() && target.can_resume() {

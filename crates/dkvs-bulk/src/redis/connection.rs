@@ -1,9 +1,10 @@
 //! An authenticated connection to one Redis server.
 
-use std::io::{self, Write};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use dkvs_resp::Reply;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
@@ -40,20 +41,16 @@ pub(super) struct Redis {
 
 /// Encoded commands that are sent together.
 #[derive(Default)]
-pub(super) struct Requests(Vec<u8>);
+pub(super) struct Requests(BytesMut);
 
 impl Requests {
     pub(super) fn push(&mut self, command: &[impl AsRef<[u8]>]) {
-        let mut push_all = || {
-            write!(self.0, "*{}\r\n", command.len())?;
-            for word in command.iter().map(AsRef::as_ref) {
-                write!(self.0, "${}\r\n", word.len())?;
-                self.0.extend_from_slice(word);
-                self.0.extend_from_slice(b"\r\n");
-            }
-            io::Result::Ok(())
-        };
-        push_all().expect("a vector takes any bytes");
+        Reply::begin_array(command.len(), &mut self.0);
+        for word in command.iter().map(AsRef::as_ref) {
+            Reply::begin_bulk(word.len(), &mut self.0);
+            self.0.extend_from_slice(word);
+            self.0.extend_from_slice(b"\r\n");
+        }
     }
 
     pub(super) fn len(&self) -> usize {

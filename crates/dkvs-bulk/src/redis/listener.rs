@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::io;
 use std::iter::from_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use dkvs::Bytes;
@@ -15,6 +15,7 @@ use dkvs::register::Value;
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_core::limits::KEY_LEN_MAX;
+use dkvs_driver::lock;
 use dkvs_resp::Reply;
 use futures::future::try_join_all;
 use tokio::runtime::Builder;
@@ -221,8 +222,4 @@ async fn read_until_pong(replies: &mut Replies<'_>, heard: &Mutex<Heard>) -> Res
             Some(_) | None => {}
         }
     }
-}
-
-fn lock(heard: &Mutex<Heard>) -> MutexGuard<'_, Heard> {
-    heard.lock().unwrap_or_else(PoisonError::into_inner)
 }

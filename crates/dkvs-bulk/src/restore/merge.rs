@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::vec;
 
-use dkvs::{Bytes, Partition};
+use dkvs::Bytes;
 use tokio::sync::mpsc;
 
 use crate::cluster::{Cluster, ListedKeys};
@@ -97,9 +97,8 @@ impl ClusterKeys<'_> {
                 continue;
             }
             let Some(section) = self.sections.next() else { return Ok(None) };
-            let all = Partition::new(0)..=Partition::new(u16::MAX);
             self.section = section;
-            self.pages = Some(self.cluster.pages(section.listing(), vec![all]));
+            self.pages = Some(self.cluster.all_pages(section));
         }
     }
 }
