@@ -202,7 +202,7 @@ async fn browser_in(front_end: &FrontEnd, uri: &Uri) -> Result<Browser, Early> {
     let rest = rest_of(uri.path(), "/browse/").unwrap_or_default();
     let name = rest.strip_suffix("/value").unwrap_or(rest);
     let space = Space::named(&front_end.client, name).await.map_err(|wrong| error(&wrong))?;
-    Ok(dkvs_browse::Browser::new(&front_end.client, space))
+    Ok(Browser::new(&front_end.client, space))
 }
 
 async fn await_permit(front_end: &FrontEnd) -> Result<Permit, Early> {

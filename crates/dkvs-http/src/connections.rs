@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use dkvs_driver::absence::Absences;
+use dkvs_driver::lock;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_net::threads::Threads;
 use dkvs_tls::{Stream, Tls};
@@ -257,7 +258,7 @@ async fn requests(
         // The router does nothing until its future is polled.
         let answering = router.call(request);
         OptionFuture::from(confirming).then(|_| answering).map_ok(|mut response| {
-            let mut rest = rest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut rest = lock(&rest);
             if let Some(body) = detached::detach(&mut response) {
                 *rest = Some(Rest::Endless(body));
             } else if closing.is_cancelled() || exchanges.has_unread_body() {
@@ -281,7 +282,7 @@ async fn requests(
         }
     };
     match ended {
-        Ok(otherwise) => rest.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or(otherwise),
+        Ok(otherwise) => lock(&rest).take().unwrap_or(otherwise),
         Err(error) if error.is_parse() => Rest::Close(exchanges.replacement()),
         Err(error) => {
             tracing::debug!(%error, "an HTTP connection failed");

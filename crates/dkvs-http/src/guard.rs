@@ -98,7 +98,7 @@ pub(crate) async fn guard(
     let ring = front_end.client.ring();
     let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };
     let mut answer = match hosts.check(request.method(), request.headers()) {
-        Ok(()) => match authorize(&front_end, &mut request).await {
+        Ok(()) => match authorize(&front_end, &mut request) {
             Ok(()) => run(&front_end, request, next).await.unwrap_or_else(|(_, failure)| failure),
             Err(refusal) => *refusal,
         },
@@ -112,13 +112,11 @@ pub(crate) async fn guard(
 }
 
 /// Checks the request's credential. If that is limited to some databases, the request gets the limit as an extension.
-async fn authorize(front_end: &FrontEnd, request: &mut Request) -> Result<(), Box<Response>> {
+fn authorize(front_end: &FrontEnd, request: &mut Request) -> Result<(), Box<Response>> {
     let limit = access::check(&front_end.credentials, !front_end.hosts.is_empty(), request)?;
     let Some(limit) = limit else { return Ok(()) };
     request.extensions_mut().insert(limit);
-    let uri = request.uri().clone();
-    // Boxed, to keep the future of other requests small.
-    limit::check(limit, uri.path())
+    limit::check(limit, request.uri().path())
         .map_err(|reason| Box::new(failed(StatusCode::FORBIDDEN, "forbidden", &reason)))
 }
 

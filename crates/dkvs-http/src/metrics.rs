@@ -85,8 +85,7 @@ impl Families {
         }
         if let Some(memory) = dkvs_metrics::memory::report() {
             let help = "The memory by which the process sizes its caches and budgets.";
-            let limit =
-                Metric::new("memory_limit_bytes", help, Value::Gauge(dkvs_metrics::to_f64(memory.limit)));
+            let limit = gauge("memory_limit_bytes", help, to_f64(memory.limit));
             families.add(limit.label("source", memory.source.name()));
         }
         for metric in process::metrics() {

@@ -70,7 +70,7 @@ impl PageWriter {
         // values. The context's digits are copied from above, so that they are formatted only once.
         self.raw(r#","etag":""#);
         self.0.extend_from_within(context);
-        self.raw(".").value(&got.siblings().iter().flatten().count())?;
+        self.raw(".").value(&got.live())?;
         self.raw("\"");
 
         if latest.value.is_some() {
