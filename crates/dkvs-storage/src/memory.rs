@@ -104,8 +104,7 @@ impl Contents for MemoryStore {
             return Ok(Vec::new());
         }
         let entries = range.in_order(trees[keyspace.index()].range::<Bytes, _>(&range.start..&range.end));
-        let heads =
-            entries.map(|(key, value)| Ok((key.clone(), Head { bytes: value.clone(), len: value.len() })));
+        let heads = entries.map(|(key, value)| Ok((key.clone(), Head::whole(value.clone()))));
         limit.page(heads, |head| head.len)
     }
 }

@@ -23,9 +23,7 @@ pub(crate) struct ReadPool {
 }
 
 #[derive(Default)]
-struct Shared {
-    queue: Mutex<JobQueue>,
-}
+struct Shared(Mutex<JobQueue>);
 
 #[derive(Default)]
 struct JobQueue {
@@ -97,6 +95,6 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, JobQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -19,7 +19,7 @@ pub(crate) mod simulated;
 
 use std::fmt::Debug;
 use std::fs::TryLockError;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, IoSlice, Write};
 use std::path::Path;
 
 pub(crate) use self::os::OsFileSystem;
@@ -53,7 +53,7 @@ pub(crate) trait FileSystem: Debug + Send + Sync {
 }
 
 /// An open file or directory. After a failed write, part of the bytes may be in the file.
-pub(crate) trait File: Read + Write + Debug + Send + Sync {
+pub(crate) trait File: Write + Debug + Send + Sync {
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// Reads from the page cache, and fails rather than wait for the disk.

@@ -10,7 +10,7 @@
 //! Commits do not wait for a sync of the mark itself, which would double their latency. It is synced once a
 //! second. So after a power cut it may be that much behind, but it is never ahead.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -37,9 +37,8 @@ impl SyncMark {
 
     pub(crate) fn open(dir: &Dir) -> Result<Self, StoreError> {
         let path = dir.join(NAME);
-        let mut file = dir.fs.open(&path, Access::ReadWrite).map_err(unreadable(&path))?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes).map_err(unreadable(&path))?;
+        let file = dir.fs.open(&path, Access::ReadWrite).map_err(unreadable(&path))?;
+        let bytes = dir.fs.read(&path).map_err(unreadable(&path))?;
         let next = files::checked(&bytes).and_then(|number| number.try_into().ok()).map(u64::from_le_bytes);
         let next = next.ok_or_else(|| StoreError::corrupt("opening", &path, "its checksum is wrong"))?;
         Ok(Self { file, path, next: next.into(), durable: 0.into() })

@@ -12,7 +12,7 @@ mod power_cut;
 pub(crate) mod random;
 
 use std::fs::TryLockError;
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -321,17 +321,6 @@ impl File for SimulatedFile {
 
     fn unlock(&self) -> io::Result<()> {
         self.fs.begin("unlock", &self.path).map(drop)
-    }
-}
-
-impl Read for SimulatedFile {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let operation = self.fs.begin("read", &self.path)?;
-        let inode = &operation.state.disk.inodes[self.inode];
-        let len = into.len().min(inode.len() - self.position);
-        inode.read(&mut into[..len], self.position);
-        self.position += len;
-        Ok(len)
     }
 }
 
