@@ -33,7 +33,7 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
     for keyspace in Keyspace::ALL {
         read_all(contents, keyspace, |read| match read {
             ScanItem::Gap { first, last, reason } => {
-                report.found(Finding::unreadable(keyspace, first, last, reason));
+                report.found(Finding::Unreadable { keyspace, first, last, reason });
             }
             ScanItem::Entry(storage_key, value) => match keyspace {
                 Keyspace::Records | Keyspace::Registers => {

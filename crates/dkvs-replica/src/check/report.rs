@@ -93,66 +93,29 @@ pub enum Finding {
         /// The storage key.
         place: Bytes,
     },
-    /// A range of hints is unreadable. Later hints are not delivered.
-    HintsUnreadable {
-        /// A description of the corruption.
-        reason: String,
-    },
-    /// A range of the server's metadata is unreadable. The server may refuse to start.
-    MetaUnreadable {
-        /// A description of the corruption.
-        reason: String,
-    },
-    /// A range of the tombstone index is unreadable. GC may never collect these tombstones.
-    TombstonesUnreadable {
-        /// A description of the corruption.
-        reason: String,
-    },
-    /// A range of the expiry index is unreadable. Only the scrub, the slow scan of all records, frees the space of
-    /// these values.
-    ExpiriesUnreadable {
-        /// A description of the corruption.
-        reason: String,
-    },
     /// A register is corrupt, or was found so and is not repaired yet.
     DamagedRegister {
         /// The register's name: its database, then its key.
         name: Bytes,
     },
-    /// A range of registers, or of their index, is unreadable.
-    RegistersUnreadable {
-        /// The keyspace that is unreadable.
-        keyspace: Keyspace,
-        /// A description of the corruption.
-        reason: String,
-    },
     /// The promises for registers cannot be read. The server will not vote.
     NoPromises,
-    /// A range of records is unreadable.
+    /// A range of a keyspace is unreadable. Some keyspaces have effects of their own:
+    ///
+    /// - hints: later ones are not delivered;
+    /// - metadata: the server may refuse to start;
+    /// - the tombstone index: GC may never collect these tombstones;
+    /// - the expiry index: only the scrub, the slow scan of all records, frees the space of these values.
     Unreadable {
-        /// The partition in which the range begins. Some of its records may have been read.
+        /// The keyspace that has the range.
+        keyspace: Keyspace,
+        /// For records, the partition in which the range begins. Some of its records may have been read.
         first: u16,
-        /// The partition in which the range ends.
+        /// For records, the partition in which the range ends.
         last: u16,
         /// A description of the corruption.
         reason: String,
     },
-}
-
-impl Finding {
-    /// A range of a keyspace cannot be read. It begins in the partition `first`, and ends in `last`.
-    pub(super) fn unreadable(keyspace: Keyspace, first: u16, last: u16, reason: String) -> Self {
-        match keyspace {
-            Keyspace::Records => Self::Unreadable { first, last, reason },
-            Keyspace::Meta => Self::MetaUnreadable { reason },
-            Keyspace::Hints => Self::HintsUnreadable { reason },
-            Keyspace::Tombstones => Self::TombstonesUnreadable { reason },
-            Keyspace::Expiries => Self::ExpiriesUnreadable { reason },
-            Keyspace::Registers | Keyspace::RegistersDue | Keyspace::Pages => {
-                Self::RegistersUnreadable { keyspace, reason }
-            }
-        }
-    }
 }
 
 impl fmt::Display for Finding {
@@ -172,30 +135,25 @@ impl fmt::Display for Finding {
                 write!(f, "partition {partition}, key {}: a hint for another server is corrupt", text(key))
             }
             Self::NoHint { place } => write!(f, "an entry in the list of hints is not a hint: {place:?}"),
-            Self::HintsUnreadable { reason } => {
-                write!(f, "some hints for other servers cannot be read: {reason}")
-            }
-            Self::MetaUnreadable { reason } => {
-                write!(f, "some of the server's notes about itself cannot be read: {reason}")
-            }
-            Self::TombstonesUnreadable { reason } => {
-                write!(f, "part of the list of deleted keys cannot be read: {reason}")
-            }
-            Self::ExpiriesUnreadable { reason } => {
-                write!(f, "part of the list of values that expire cannot be read: {reason}")
-            }
             Self::DamagedRegister { name } => {
                 let (db, key) = numbering::shown(name);
                 write!(f, "database {db}, register {}: corrupt", text(&name.slice_ref(key)))
             }
-            Self::RegistersUnreadable { keyspace, reason } => {
-                write!(f, "part of the keyspace {} cannot be read: {reason}", keyspace.name())
-            }
             Self::NoPromises => {
                 write!(f, "the promises for registers cannot be read; the server will not vote")
             }
-            Self::Unreadable { first, last, reason } => {
-                write!(f, "partitions {first} to {last}: some records cannot be read: {reason}")
+            Self::Unreadable { keyspace, first, last, reason } => {
+                let part = match keyspace {
+                    Keyspace::Records => format!("partitions {first} to {last}: some records"),
+                    Keyspace::Meta => "some of the server's notes about itself".into(),
+                    Keyspace::Hints => "some hints for other servers".into(),
+                    Keyspace::Tombstones => "part of the list of deleted keys".into(),
+                    Keyspace::Expiries => "part of the list of values that expire".into(),
+                    Keyspace::Registers | Keyspace::RegistersDue | Keyspace::Pages => {
+                        format!("part of the keyspace {}", keyspace.name())
+                    }
+                };
+                write!(f, "{part} cannot be read: {reason}")
             }
         }
     }

@@ -139,7 +139,10 @@ async fn of_records_only_those_in_a_damaged_block_are_not_looked_at() {
     let is_own = |finding: &&Finding| matches!(finding, Finding::Damaged { key, .. } if key.len() == 5);
     assert_eq!(findings.iter().filter(is_own).count(), 2, "{findings:?}");
     let gap = findings.iter().find_map(|finding| {
-        if let Finding::Unreadable { first, last, .. } = finding { Some(*first..=*last) } else { None }
+        let Finding::Unreadable { keyspace: Keyspace::Records, first, last, .. } = finding else {
+            return None;
+        };
+        Some(*first..=*last)
     });
     let gap = gap.unwrap();
     for key in keys.iter().filter(|key| !can_be_read(key)) {
@@ -166,21 +169,7 @@ async fn each_record_of_a_damaged_block_is_named() {
 
 /// The keyspace that has a gap.
 fn unreadable(finding: &Finding) -> Option<Keyspace> {
-    match finding {
-        Finding::Unreadable { .. } => Some(Keyspace::Records),
-        Finding::MetaUnreadable { .. } => Some(Keyspace::Meta),
-        Finding::HintsUnreadable { .. } => Some(Keyspace::Hints),
-        Finding::TombstonesUnreadable { .. } => Some(Keyspace::Tombstones),
-        Finding::ExpiriesUnreadable { .. } => Some(Keyspace::Expiries),
-        Finding::RegistersUnreadable { keyspace, .. } => Some(*keyspace),
-        Finding::Damaged { .. }
-        | Finding::DamagedRegister { .. }
-        | Finding::NoPromises
-        | Finding::Incomplete { .. }
-        | Finding::Misplaced { .. }
-        | Finding::DamagedHint { .. }
-        | Finding::NoHint { .. } => None,
-    }
+    if let Finding::Unreadable { keyspace, .. } = finding { Some(*keyspace) } else { None }
 }
 
 #[tokio::test]
