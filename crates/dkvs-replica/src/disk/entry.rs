@@ -228,11 +228,10 @@ pub(crate) fn copies_in(bytes: &[u8]) -> u16 {
 
 fn decode(bytes: &Bytes) -> Result<Entry, RecordError> {
     let malformed = RecordError::Malformed;
-    let flags = match bytes.get(..2).ok_or(malformed)? {
-        [LAYOUT_VERSION, flags] => *flags,
-        [other, ..] => return Err(RecordError::Version(*other)),
-        [] => return Err(malformed),
-    };
+    let [version, flags] = *bytes.first_chunk::<2>().ok_or(malformed)?;
+    if version != LAYOUT_VERSION {
+        return Err(RecordError::Version(version));
+    }
     let start = record_start(flags);
     let head = crc::verified(bytes.get(..start).ok_or(malformed)?).ok_or(RecordError::Checksum)?;
     let own = head.get(HEAD_LEN..).and_then(read_dot);

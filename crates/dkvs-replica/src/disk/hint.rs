@@ -101,11 +101,10 @@ impl Hint {
     /// Verifies and decodes bytes from the disk.
     pub fn decode(value: &Bytes) -> Result<Self, RecordError> {
         let malformed = RecordError::Malformed;
-        let (flags, durability) = match value.get(..HEAD_LEN).ok_or(malformed)? {
-            [LAYOUT_VERSION, flags, durability] => (*flags, *durability),
-            [other, ..] => return Err(RecordError::Version(*other)),
-            [] => return Err(malformed),
-        };
+        let [version, flags, durability] = *value.first_chunk::<HEAD_LEN>().ok_or(malformed)?;
+        if version != LAYOUT_VERSION {
+            return Err(RecordError::Version(version));
+        }
         let start = HEAD_LEN + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
         let head = crc::verified(value.get(..start).ok_or(malformed)?).ok_or(RecordError::Checksum)?;
         let durability = match durability {

@@ -32,10 +32,6 @@ pub(crate) fn read_note<N: DeserializeOwned, A>(
         codec::decode(note).ok()
     };
     let Some(bytes) = contents.get(Keyspace::Meta, name)? else { return Ok(None) };
-    let corrupt = || StoreError::Corrupt {
-        what: "reading",
-        path: Default::default(),
-        detail: format!("the note {:?} is corrupt", String::from_utf8_lossy(name)).into(),
-    };
-    decode(&bytes).and_then(check).map(Some).ok_or_else(corrupt)
+    let detail = || format!("the note {:?} is corrupt", String::from_utf8_lossy(name));
+    decode(&bytes).and_then(check).map(Some).ok_or_else(|| StoreError::corrupt("reading", "", detail()))
 }

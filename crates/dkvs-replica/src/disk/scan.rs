@@ -21,14 +21,7 @@ pub(crate) fn or_corrupt<A>(read: Result<A, StoreError>) -> Result<Result<A, Cor
     match read {
         Ok(found) => Ok(Ok(found)),
         Err(error @ StoreError::Corrupt { .. }) => Ok(Err(Corrupt(error.to_string()))),
-        Err(
-            error @ (StoreError::Refused { .. }
-            | StoreError::Poisoned { .. }
-            | StoreError::Unknown { .. }
-            | StoreError::Closed
-            | StoreError::InUse { .. }
-            | StoreError::Io { .. }),
-        ) => Err(error),
+        Err(error) => Err(error),
     }
 }
 
@@ -44,6 +37,15 @@ impl<V> EntryPage<V> {
     /// The last storage key.
     pub(crate) fn last(&self) -> Option<&Bytes> {
         self.entries.last().map(|(storage_key, _)| storage_key)
+    }
+
+    /// Where a scan continues that has read this page from `after`; `None` at the end. The engine does not report where
+    /// corruption ends, so the rest of its partition is skipped.
+    pub(crate) fn next_position(&self, after: &[u8]) -> Option<Bytes> {
+        match self.corruption {
+            Some(_) => beyond(Some(self.last().map_or(after, |last| &last[..]))),
+            None => self.last().cloned(),
+        }
     }
 
     /// The [`gap`] of unreadable partitions at which this page ends, if any. `after` is the position from which the

@@ -193,10 +193,7 @@ pub(super) fn read_hashes(
     {
         let page = kind.outlines(contents, after, limit)?;
         len += page.byte_len();
-        let end = match &page.corruption {
-            Some(_) => scan::beyond(Some(page.last().unwrap_or(after))),
-            None => page.last().cloned(),
-        };
+        let end = page.next_position(after);
         let wanted = page.entries.into_iter().filter(|(storage_key, _)| is_wanted(storage_key));
         read.hashes.extend(wanted.filter_map(|(storage_key, bytes)| {
             let digest = kind.schema().digest(&storage_key, &bytes)?;

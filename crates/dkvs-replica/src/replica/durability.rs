@@ -43,6 +43,13 @@ impl Replica {
         commit
     }
 
+    /// Requests that the next commit be synced, whatever the configured durability, and returns that commit.
+    pub(super) fn sync_next(&self, state: &mut ReplicaState) -> u64 {
+        self.wake_commit_task();
+        let synced = WriteOptions { durability: message::Durability::Fsync, ..WriteOptions::BACKGROUND };
+        self.require_commit(state, state.commits.next(), synced)
+    }
+
     /// Waits until everything so far is committed, and is synced if `is_durable`.
     pub async fn all_done(&self, is_durable: bool) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;

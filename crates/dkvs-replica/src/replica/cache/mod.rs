@@ -189,7 +189,7 @@ impl Cache {
 
     /// The committed version of a [cached](Self::has) key.
     pub(crate) fn committed(&mut self, key: &[u8]) -> Bytes {
-        self.used(key).map(|cached| cached.committed.clone()).unwrap_or_default()
+        self.committed_if_here(key).unwrap_or_default()
     }
 
     /// The committed version, if the key is [cached](Self::has).

@@ -11,7 +11,7 @@ use dkvs_core::register::DATABASES;
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, ScanLimit, StoreError};
 
-use crate::disk::scan::{self, EntryPage, beyond};
+use crate::disk::scan::{self, EntryPage};
 use crate::disk::start_of;
 use crate::kind::RecordKind;
 use crate::replica::{Replica, ReplicaError, ReplicaState};
@@ -73,10 +73,7 @@ impl LiveBytes {
         for (storage_key, len) in &page.entries {
             self.count(storage_key, 0, *len);
         }
-        self.position = match page.corruption {
-            Some(_) => beyond(page.last().or(self.position.as_ref()).map(|last| &last[..])),
-            None => page.last().cloned(),
-        };
+        self.position = page.next_position(self.position.as_deref().unwrap_or_default());
     }
 
     fn count(&mut self, storage_key: &[u8], len_before: usize, len_after: usize) {

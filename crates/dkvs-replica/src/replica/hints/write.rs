@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event};
 use dkvs_core::causal::record::Record;
-use dkvs_core::causal::version::VersionVector;
+use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::merkle::EntryHash;
 use dkvs_net::Lease;
 use dkvs_proto::message::replica::Cause;
@@ -71,8 +71,7 @@ impl Replica {
         options: WriteOptions,
     ) -> Result<Made, ReplicaError> {
         let bytes = record::to_vec(&record).into();
-        let commit =
-            self.hold(state, target, key, Hint { record, own, durability: options.durability }, options)?;
+        let commit = self.hold(state, target, key, record, own, options)?;
         Ok(Made { event, record: bytes, commit })
     }
 
@@ -90,8 +89,7 @@ impl Replica {
         let (mut record, own) = state.hints.merged(target, key);
         let missed = record.missed_by(theirs);
         record.merge(theirs);
-        let commit =
-            self.hold(state, target, key, Hint { record, own, durability: options.durability }, options)?;
+        let commit = self.hold(state, target, key, record, own, options)?;
         Ok(Merged { missed, commit })
     }
 
@@ -101,10 +99,11 @@ impl Replica {
         state: &mut ReplicaState,
         target: Target,
         key: &Bytes,
-        mut hint: Hint,
+        record: Record,
+        own: Option<Dot>,
         options: WriteOptions,
     ) -> Result<u64, ReplicaError> {
-        hint.durability = self.delivered_as(options.durability);
+        let hint = Hint { record, own, durability: self.delivered_as(options.durability) };
         let commit = state.commits.next();
         state.hints.keep(target, key, hint, true, commit).ok_or_else(too_many_versions)?;
         self.in_use.note_change(key);

@@ -1,12 +1,11 @@
 //! Writes *notes*: named items of server metadata, such as the view. [`crate::disk::note`] has their bytes.
 
 use bytes::Bytes;
-use dkvs_proto::message::{self, Refusal};
+use dkvs_proto::message::Refusal;
 use dkvs_storage::Keyspace;
 use serde::Serialize;
 
 use crate::disk::note;
-use crate::replica::durability::WriteOptions;
 use crate::replica::{Replica, ReplicaError};
 
 /// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
@@ -27,10 +26,7 @@ impl Replica {
             return Err(ReplicaError::Storage(error.for_later_writes()));
         }
         state.notes.put(Keyspace::Meta, Bytes::from_static(name), note::encode(note));
-        let newest = state.commits.next();
-        let durability = message::Durability::Fsync;
-        self.wake_commit_task();
-        Ok(self.require_commit(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND }))
+        Ok(self.sync_next(state))
     }
 
     /// Registers an encoded note to be saved at a clean stop.

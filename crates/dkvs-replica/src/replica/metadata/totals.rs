@@ -41,14 +41,9 @@ impl Totals {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (keys, rest) = bytes.split_first_chunk()?;
-        let (tombstones, rest) = rest.split_first_chunk()?;
-        let bytes = rest.try_into().ok()?;
-        Some(Self {
-            keys: u64::from_be_bytes(*keys),
-            tombstones: u64::from_be_bytes(*tombstones),
-            bytes: u64::from_be_bytes(bytes),
-        })
+        let (&[keys, tombstones, bytes], []) = bytes.as_chunks::<8>() else { return None };
+        let [keys, tombstones, bytes] = [keys, tombstones, bytes].map(u64::from_be_bytes);
+        Some(Self { keys, tombstones, bytes })
     }
 
     /// Adds the write of these totals to a batch.

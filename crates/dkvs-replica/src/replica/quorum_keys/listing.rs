@@ -66,11 +66,7 @@ impl Replica {
         if let Some(corruption) = &page.corruption
             && page.entries.is_empty()
         {
-            return Err(StoreError::Corrupt {
-                what: "reading",
-                path: self.config.data_dir.clone().into(),
-                detail: corruption.0.clone().into(),
-            });
+            return Err(StoreError::corrupt("reading", &self.config.data_dir, &corruption.0));
         }
         let now = self.clock.now();
         let entry = |(storage_key, bytes): (Bytes, Bytes)| match Stored::read(bytes) {

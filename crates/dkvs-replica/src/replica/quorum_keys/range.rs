@@ -22,8 +22,7 @@ use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, StoreError};
 
 use crate::client_view::{digest_copy, whole_copy};
 use crate::disk::entry::{self, Stored};
-use crate::disk::scan::or_corrupt;
-use crate::disk::{PARTITION_LEN, storage_key_of};
+use crate::disk::{PARTITION_LEN, scan, storage_key_of};
 use crate::kind::RecordKind;
 use crate::replica::{Replica, ReplicaError};
 
@@ -165,16 +164,9 @@ impl RangeReader {
         storage_key: &[u8],
         head: Head,
     ) -> Result<Option<(Stored, Entry)>, StoreError> {
-        let bytes = if head.is_whole() {
-            Some(head.bytes)
-        } else if !self.with_values
-            && let Some(outline) = entry::outline(&head.bytes)
-        {
-            Some(outline)
-        } else {
-            or_corrupt(contents.get(Keyspace::Records, storage_key))?.ok().flatten()
-        };
-        Ok(bytes.and_then(|bytes| Stored::read_decoded(bytes).ok()))
+        let outline = |start: &[u8]| if self.with_values { None } else { entry::outline(start) };
+        let bytes = scan::complete(contents, Keyspace::Records, storage_key, head, &outline)?;
+        Ok(Stored::read_decoded(bytes).ok())
     }
 }
 

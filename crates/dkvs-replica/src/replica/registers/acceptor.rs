@@ -21,22 +21,18 @@ use dkvs_core::register::acceptor::{Highest, Promises};
 use dkvs_core::register::{Kind, Round};
 use dkvs_core::ring::groups::GroupId;
 use dkvs_net::Lease;
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Purpose, RegisterReport, Voted, Voting};
-use dkvs_proto::message::{Durability, Refusal};
 use dkvs_proto::page::total_len;
 use dkvs_proto::register::{Accepted, Head};
 
 use super::Registers;
 use crate::kind::RecordKind;
-use crate::replica::durability::WriteOptions;
 use crate::replica::free_space::Need;
 use crate::replica::metadata::notes::NOTE_FREE_BYTES_MIN;
 use crate::replica::metadata::totals::Totals;
 use crate::replica::{Replica, ReplicaError, ReplicaState};
-
-/// Votes are always synced, whatever the configured durability.
-const SYNCED: WriteOptions = WriteOptions { durability: Durability::Fsync, ..WriteOptions::BACKGROUND };
 
 /// The result of a successful first phase.
 #[derive(Clone, Debug)]
@@ -279,12 +275,6 @@ impl Replica {
         state.change_bytes += name.len() + bytes.len();
         let commit = self.sync_next(state);
         state.registers.common.cache.stage(name, bytes, commit);
-    }
-
-    /// Requests that the next commit be synced, and returns that commit.
-    pub(super) fn sync_next(&self, state: &mut ReplicaState) -> u64 {
-        self.wake_commit_task();
-        self.require_commit(state, state.commits.next(), SYNCED)
     }
 }
 

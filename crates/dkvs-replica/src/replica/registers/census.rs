@@ -159,10 +159,7 @@ impl Census {
         let Some(page) = page else { return };
         let Some(start) = self.position.clone() else { return };
         self.has_gap |= page.corruption.is_some();
-        self.position = match page.corruption {
-            Some(_) => beyond(Some(page.last().unwrap_or(&start))),
-            None => page.last().cloned(),
-        };
+        self.position = page.next_position(&start);
         // A *slot* is one database's part of a partition. The slots between two consecutive entries are empty.
         let mut empty = Vec::new();
         let mut next_slot = slot_after(&start);
