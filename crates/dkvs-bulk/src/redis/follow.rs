@@ -1,7 +1,7 @@
 //! `import --follow`: after the first pass over all keys, it keeps copying what changes.
 //!
-//! Each *round* copies the keys that the [witness](super::witness) suspects. Any failure of Redis makes suspects of all
-//! keys. Ctrl-C asks for a last round, and for the [proof](super::proof).
+//! Each later pass copies the keys that the [witness](super::witness) suspects. Any failure of Redis makes suspects of
+//! all keys. Ctrl-C asks for a last pass, and for the [proof](super::proof).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,10 +30,10 @@ const BATCH_KEYS: usize = 2_000;
 /// The patches in flight. One runs and fetches its pages while the other is committed.
 const PATCHES_MAX: usize = 2;
 
-/// Rounds begin at most this often.
-const ROUND_MIN: Duration = Duration::from_millis(100);
+/// Passes begin at most this often.
+const PERIOD_MIN: Duration = Duration::from_millis(100);
 
-/// Redis may rest for as long as a round has read from it, up to this limit. So a large key that keeps changing does
+/// Redis may rest for as long as a pass has read from it, up to this limit. So a large key that keeps changing does
 /// not keep Redis busy.
 const REST_MAX: Duration = Duration::from_secs(1);
 
@@ -48,12 +48,12 @@ struct Follower<'a, 'c> {
     lag: &'a Lag,
     /// The most keys that Redis has had.
     most: Stock,
-    /// How long the present round has read from Redis.
+    /// How long the present pass has read from Redis.
     read_time: Duration,
     followed: u64,
 }
 
-/// Keeps a round from copying the loss of most keys.
+/// Keeps a pass from copying the loss of most keys.
 struct Guard<'a> {
     most: &'a Stock,
     /// Set if Redis may lose them, as long as this witness hears the name of each.
@@ -96,13 +96,13 @@ pub(super) async fn follow(import: &mut Import<'_>) -> Result<(Copied, u64), Err
 }
 
 impl Follower<'_, '_> {
-    /// Makes rounds until the proof has succeeded.
+    /// Makes passes until the proof has succeeded.
     async fn run(&mut self) -> Result<(), Error> {
         let mut failing_since = None;
         loop {
             let is_last = *self.is_ending.borrow();
             let begun = Instant::now();
-            let mut ended = Box::pin(self.round(failing_since.is_some())).await;
+            let mut ended = Box::pin(self.copy_changes(failing_since.is_some())).await;
             if ended.is_ok() && is_last {
                 ended = Box::pin(self.import.prove()).await;
             }
@@ -110,7 +110,7 @@ impl Follower<'_, '_> {
                 Ok(()) if is_last => return Ok(()),
                 Ok(()) => {
                     failing_since = None;
-                    let period = (self.read_time + self.read_time.min(REST_MAX)).max(ROUND_MIN);
+                    let period = (self.read_time + self.read_time.min(REST_MAX)).max(PERIOD_MIN);
                     let pause = period.saturating_sub(begun.elapsed());
                     let _may_be_cut_short =
                         timeout(pause, self.is_ending.wait_for(|is_ending| *is_ending)).await;
@@ -128,7 +128,7 @@ impl Follower<'_, '_> {
     }
 
     /// Copies at least the changes so far.
-    async fn round(&mut self, has_failed: bool) -> Result<(), Error> {
+    async fn copy_changes(&mut self, has_failed: bool) -> Result<(), Error> {
         let begun = Instant::now();
         let earlier = Stock::of(&self.import.sides);
         self.most.raise(earlier.clone());
@@ -156,7 +156,7 @@ impl Follower<'_, '_> {
             self.most.check(&Stock::of(&self.import.sides))?;
             Box::pin(self.copy_all()).await?;
         }
-        self.lag.note_round(begun, self.import.sides.findings.unsettled.first());
+        self.lag.note_pass(begun, self.import.sides.findings.unsettled.first());
         Ok(())
     }
 
@@ -281,7 +281,7 @@ impl Follower<'_, '_> {
 
 impl Guard<'_> {
     /// This must come between a read and its patch, because Redis may lose its keys at any time. Returns `false` if it
-    /// has just flushed or swapped some database. The next round then reads all keys, and decides.
+    /// has just flushed or swapped some database. The next pass then reads all keys, and decides.
     async fn allows_patch(&self, sides: &mut Sides<'_>) -> Result<bool, Error> {
         sides.sources.refresh().await?;
         match (self.most.check(&Stock::of(sides)), self.witness) {

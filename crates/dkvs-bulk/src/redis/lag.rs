@@ -29,7 +29,7 @@ impl Lag {
     }
 
     /// Notes that all changes before `moment` are copied, unless a key is `unsettled`.
-    pub(super) fn note_round(&self, moment: Instant, unsettled: Option<&Bytes>) {
+    pub(super) fn note_pass(&self, moment: Instant, unsettled: Option<&Bytes>) {
         if unsettled.is_none() {
             self.caught_up.set(moment);
         }
@@ -37,7 +37,7 @@ impl Lag {
         self.line.borrow_mut().get_or_insert_with(|| Progress::new(None));
     }
 
-    /// Writes a note, and leaves the terminal to other output until the next round has ended.
+    /// Writes a note, and leaves the terminal to other output until the next pass has ended.
     pub(super) fn interrupt(&self, text: &str) {
         self.line.take();
         note(text);

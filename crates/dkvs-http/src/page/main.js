@@ -2,8 +2,8 @@
 
 const POLL_PAUSE_MS = 1000;
 const STATUS_TIMEOUT_MS = 5000;
-/** The spaces, the owners and the activity are polled once in this many rounds. */
-const DETAIL_ROUNDS = 3;
+/** The spaces, the owners and the activity are refreshed once in this many polls. */
+const DETAIL_POLLS = 3;
 
 const statusRequests = new Latest();
 let lastHeardMs = 0;
@@ -50,7 +50,7 @@ function refreshDetails() {
 /** Polls until the next call takes over. */
 async function pollStatus() {
   const signal = statusRequests.begin();
-  for (let round = 0; !signal.aborted; round++) {
+  for (let poll = 0; !signal.aborted; poll++) {
     const began = performance.now();
     let isUnsure = false;
     try {
@@ -65,7 +65,7 @@ async function pollStatus() {
       if (error.status === 403) setAccess(isMonitor() ? 'none' : 'read');
       showConnection(error.status === 401 || error.status === 403);
     }
-    if (round % DETAIL_ROUNDS === 0 && !document.hidden) refreshDetails();
+    if (poll % DETAIL_POLLS === 0 && !document.hidden) refreshDetails();
     updateMoments();
     const pause = (document.hidden ? 5 : 1) * POLL_PAUSE_MS - (performance.now() - began);
     await sleep(isUnsure ? 50 : Math.max(100, pause));
