@@ -25,9 +25,7 @@ pub trait Host {
     /// Whether a command has had a *page miss*: it needed a page of a large collection or a bundle that is not cached.
     /// The host has then returned a placeholder reply, and will discard the execution, including any error. A
     /// placeholder may keep the script in a loop, so the execution's work limit is lowered.
-    fn has_page_miss(&self) -> bool {
-        false
-    }
+    fn has_page_miss(&self) -> bool;
 
     /// The flag that another thread sets to cancel the script. `None` if the script cannot be cancelled.
     fn cancellation(&self) -> Option<Arc<AtomicBool>> {
@@ -47,9 +45,7 @@ pub trait Host {
     }
 
     /// The most memory that the host allows the script. The sandbox's own limits apply too.
-    fn memory_bytes_max(&self) -> usize {
-        usize::MAX
-    }
+    fn memory_bytes_max(&self) -> usize;
 }
 
 /// Lets functions that live as long as the VM reach a host that is borrowed for one execution. Only a scoped Lua

@@ -11,7 +11,6 @@ use crate::publishing::{ReadsCount, names_publish};
 const IGNORED_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// The source of a script. It may not compile.
-#[derive(Debug)]
 pub struct Script {
     source: Bytes,
     sha: String,
@@ -20,7 +19,7 @@ pub struct Script {
 }
 
 /// A first line such as `#!lua flags=no-writes`.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Shebang {
     /// The line's length without its line feed, which stays in the body so that line numbers are right.
     len: usize,

@@ -9,7 +9,6 @@ use crate::native::{Failure, Outcome, until_nul};
 const DEPTH_MAX: usize = 200;
 const CAPTURES_MAX: usize = 32;
 
-#[derive(Clone, Debug)]
 pub(super) enum Capture {
     Open(usize),
     Closed(Range<usize>),
