@@ -61,7 +61,6 @@ pub(crate) struct Client {
 }
 
 /// The mutable part of a [`Client`].
-#[derive(Clone)]
 pub(crate) struct About {
     /// The credential with which the client has authenticated itself.
     pub(crate) credential: Option<Credential>,
@@ -92,7 +91,7 @@ pub(crate) struct About {
 }
 
 /// Which side the connection is waiting for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Activity {
     /// Between requests.
     Idle,

@@ -56,15 +56,10 @@ mod config;
 mod inbox;
 mod metrics;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use dkvs_driver::lock;
 
 pub use address::Address;
 pub use config::Config;
 pub use inbox::Inbox;
 pub use listener::{serve, serve_on};
 pub use metrics::Metrics;
-
-/// Ignores poisoning. The data must be valid at every point where a holder could panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dkvs::Operation;
 use dkvs_core::numbering;
 use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
-use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
+use dkvs_metrics::{Budget, Metric, Permit, Requests, Source, Value, to_f64};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
 
@@ -20,7 +20,7 @@ const FRONT_END: &str = "redis";
 /// Counts connections, and commands that read or write keys. Any thread may read the counts.
 #[derive(Debug)]
 pub struct Metrics {
-    requests: Requests,
+    pub(crate) requests: Requests,
     connections: Budget,
     /// The connections that wait in a blocking command.
     pub(crate) blocked: Budget,
@@ -104,32 +104,20 @@ impl Metrics {
     pub(crate) fn evicted(&self) {
         self.evicted.fetch_add(1, Ordering::Relaxed);
     }
-
-    /// Records a command's outcome and latency.
-    pub(crate) fn answered(&self, operation: Operation, outcome: Outcome, time: Duration) {
-        self.requests.answered(operation, outcome, time);
-    }
 }
 
 impl Source for Metrics {
     fn metrics(&self) -> Vec<Metric> {
-        let connections = Value::Gauge(to_f64(self.connections.level("connections").now));
-        let connections = Metric::new("connections", "Open connections of clients.", connections);
+        let taken = |budget: &Budget| Value::Gauge(to_f64(budget.taken() as u64));
         let mut metrics = self.requests.metrics();
-        metrics.push(connections.label("door", FRONT_END));
+        let help = "Open connections of clients.";
+        metrics.push(Metric::new("connections", help, taken(&self.connections)).label("door", FRONT_END));
         metrics.extend(self.read_caches.metrics(FRONT_END));
-        let blocked = Value::Gauge(to_f64(self.blocked.level("blocked").now));
-        metrics.push(
-            Metric::new("waiters", "Clients that wait for a key to change.", blocked)
-                .label("door", FRONT_END),
-        );
-        let reply_bytes =
-            Value::Gauge(to_f64(self.reply_bytes.get().map_or(0, |budget| budget.level("replies").now)));
-        metrics.push(Metric::new(
-            "redis_reply_bytes",
-            "Memory that waits for Redis clients to read.",
-            reply_bytes,
-        ));
+        let help = "Clients that wait for a key to change.";
+        metrics.push(Metric::new("waiters", help, taken(&self.blocked)).label("door", FRONT_END));
+        let help = "Memory that waits for Redis clients to read.";
+        let reply_bytes = self.reply_bytes.get().map_or(Value::Gauge(0.0), taken);
+        metrics.push(Metric::new("redis_reply_bytes", help, reply_bytes));
         let help = "Redis clients that were disconnected, because they did not read their replies.";
         metrics.push(Metric::new("redis_evicted_clients", help, Value::count(&self.evicted)));
         let help = "1 while the Redis front end sends its clients to other servers.";

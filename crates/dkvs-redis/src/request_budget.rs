@@ -69,20 +69,15 @@ impl RequestBudget {
         timeout(WAIT_MAX, covering).await.map_err(|_| CROWDED)
     }
 
-    /// Charges `more` bytes to a connection whose client has disconnected. Its writes still run, so its buffers and
+    /// Charges `len` bytes to a connection whose client has disconnected. Its writes still run, so its buffers and
     /// short requests stay in memory. The connection limit normally bounds that memory, but a new client may take this
-    /// connection's slot. Returns `false` if more than half of the budget would be in use: the rest is kept for the
+    /// connection's slot. Returns `None` if more than half of the budget would be in use: the rest is kept for the
     /// long requests of connected clients.
-    pub(crate) fn try_keep(&self, permit: &mut Option<Box<RequestPermit>>, more: usize) -> bool {
-        if self.bytes.taken() + more > self.bytes.limit() / 2 {
-            return false;
+    pub(crate) fn try_keep(&self, len: usize) -> Option<Box<RequestPermit>> {
+        if self.bytes.taken() + len > self.bytes.limit() / 2 {
+            return None;
         }
-        let empty = || {
-            Box::new(RequestPermit { bytes: self.bytes.empty_permit(), overdraft: None, _of_database: None })
-        };
-        let permit = permit.get_or_insert_with(empty);
-        permit.bytes = self.bytes.charge(permit.bytes.amount() + more);
-        true
+        Some(Box::new(RequestPermit { bytes: self.bytes.charge(len), overdraft: None, _of_database: None }))
     }
 
     /// Grows `permit` to `len` bytes. This request does not queue behind those that have not begun, because they may be

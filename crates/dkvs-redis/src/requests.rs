@@ -70,7 +70,7 @@ pub(crate) fn put_with(choice: Chosen, cluster: &Client, change: Change) -> Put 
 }
 
 /// A write of one key.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Change {
     pub(crate) key: Bytes,
     /// `None` for a deletion.
@@ -82,7 +82,7 @@ pub(crate) struct Change {
     pub(crate) written: Option<Hlc>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expiry {
     After(Duration),
     At(WallMs),

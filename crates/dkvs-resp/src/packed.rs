@@ -52,10 +52,6 @@ impl Packed {
         Self { grouping, items, count }
     }
 
-    pub(crate) fn buffer_len(&self) -> usize {
-        self.items.bytes().len()
-    }
-
     /// The type byte and the length for the reply's header.
     pub(crate) fn header(&self, version: Version) -> (u8, usize) {
         match (self.grouping, version) {

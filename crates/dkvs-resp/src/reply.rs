@@ -69,6 +69,11 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
+    /// A map whose keys are the names of its fields.
+    pub fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
+        Self::Map(fields.into_iter().map(|(name, value)| (Self::text(name), value)).collect())
+    }
+
     /// Converts the elements that a command has packed to replies.
     pub fn unpack(items: &Items) -> impl Iterator<Item = Self> {
         let mut rest = items.iter();
@@ -82,7 +87,7 @@ impl Reply {
             Self::Status(text) | Self::Error(text) => text.len(),
             Self::Integer(_) | Self::Double(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
             Self::Bulk(value) => value.len(),
-            Self::Packed(packed) => packed.buffer_len(),
+            Self::Packed(packed) => packed.items.bytes().len(),
             Self::Verbatim(text) | Self::BigNumber(text) => text.len(),
             Self::Array(replies) | Self::Set(replies) | Self::Push(replies) => {
                 replies.iter().map(Self::payload_len).sum()

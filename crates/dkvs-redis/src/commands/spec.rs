@@ -129,7 +129,7 @@ pub(crate) struct CallContext {
 }
 
 /// How a command is ordered against the others in its pipeline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Reads keys. Runs concurrently with reads of other keys, and with reads that share its result.
     Read,

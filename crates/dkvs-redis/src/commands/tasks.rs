@@ -36,10 +36,10 @@ pub(crate) fn spawn<A: Send + 'static>(
 }
 
 /// Runs `act` on the keys concurrently. The results are in the order of the keys.
-pub(crate) async fn each<K, A, F: Future<Output = Result<A, Failure>>>(
+pub(crate) async fn each<K, A, F: Future<Output = A>>(
     keys: impl IntoIterator<Item = K>,
     act: impl Fn(K) -> F,
-) -> Vec<Result<A, Failure>> {
+) -> Vec<A> {
     stream::iter(keys).map(act).buffered(CONCURRENT_KEYS_MAX).collect().await
 }
 

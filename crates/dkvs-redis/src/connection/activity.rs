@@ -80,7 +80,7 @@ impl Connection {
             Err(failure) => failure.outcome(),
         };
         let front_end = self.session.front_end();
-        front_end.config.metrics.answered(operation, outcome, time);
+        front_end.config.metrics.requests.answered(operation, outcome, time);
         front_end.command_stats.count_lookups(key_lookups(spec, arguments, answer));
         // Servers see only the commits of a bundle, so its commands are added to the metrics of this front end's own
         // server.
@@ -186,7 +186,7 @@ impl Connection {
         if !spec.uses_database() && !matches!(spec.run, Execution::Script) {
             return Some(KeySpace::Keys);
         }
-        let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
+        let db = self.command_db();
         match self.known_keyspace(db)? {
             Keyspace::Quorum => Some(KeySpace::Keys),
             Keyspace::Registers(db) | Keyspace::Bundle(db) => Some(KeySpace::Database(db)),

@@ -104,12 +104,12 @@ impl Connection {
     fn admit(&self, spec: &Spec, arguments: &[Bytes]) -> Result<(), Failure> {
         spec.check(&self.session)?;
         let Some(allowed) = self.session.caller.allowed() else { return Ok(()) };
-        limit::check(
-            allowed,
-            spec,
-            self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db),
-            arguments,
-        )
+        limit::check(allowed, spec, self.command_db(), arguments)
+    }
+
+    /// The database in which the arriving command will run. Within `MULTI`, a queued `SELECT` has changed it.
+    pub(super) fn command_db(&self) -> u8 {
+        self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db)
     }
 
     /// Queues a command for `EXEC`, unless its database `db` would refuse it.

@@ -249,8 +249,8 @@ impl Connection {
     fn try_keep_requests(&mut self) -> bool {
         let front_end = self.session.front_end();
         let len = CONNECTION_LEN + self.presence.requests_len + self.backlog.len();
-        let is_kept =
-            self.request_bytes.is_some() || front_end.request_bytes.try_keep(&mut self.request_bytes, len);
+        self.request_bytes = self.request_bytes.take().or_else(|| front_end.request_bytes.try_keep(len));
+        let is_kept = self.request_bytes.is_some();
         if !is_kept {
             front_end.note_dropped_writes();
         }

@@ -46,8 +46,7 @@ impl Connection {
         let is_redirected =
             tracked.as_ref().is_some_and(|tracked| tracked.is_cached && tracked.reader.redirect().is_some());
         self.session.caller.tracked = tracked;
-        let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
-        if (is_redirected || has_broadcasts) && spec.is_read() && !self.is_followed(db) {
+        if (is_redirected || has_broadcasts) && spec.is_read() && !self.is_followed(self.command_db()) {
             // Clients with a redirect treat each invalidation as a change. But unfollowed keys are also invalidated by
             // a timer, which would report changes that never happened.
             return Err(Failure::unsupported(format_args!(

@@ -41,8 +41,7 @@ pub(crate) enum Reason {
     CutOff,
     /// This front end's server is not part of the cluster.
     Outside(HealthState),
-    /// This front end's server is *unfit*: it is not ready, or disagrees with the cluster on the mode of database 0.
-    /// Another front end accepts clients.
+    /// This front end's server is *unfit*: it is not ready. Another front end accepts clients.
     Unfit(HealthState),
 }
 

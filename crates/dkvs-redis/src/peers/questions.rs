@@ -23,11 +23,6 @@ impl Peers {
         }
     }
 
-    /// Sends a request to the servers that are up, and returns the answers that arrive.
-    pub(crate) async fn ask_all(self: &Arc<Self>, ask: &FrontEndAsk) -> Vec<FrontEndAnswer> {
-        self.ask_each(ask).await.into_iter().filter_map(|(_, answer)| answer).collect()
-    }
-
     /// The servers that are up, each with its answer if one has come.
     pub(crate) async fn ask_each(
         self: &Arc<Self>,

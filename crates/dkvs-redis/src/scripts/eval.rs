@@ -10,7 +10,8 @@ use dkvs_transaction::jobs::Job;
 use dkvs_transaction::machine;
 
 use super::counts::{Counts, learn_missed};
-use super::{Invocation, Keyless, ScriptCall};
+use super::reach::Abort;
+use super::{Invocation, ScriptCall};
 use crate::commands::handlers::scripting::{cache_script, split_eval};
 use crate::commands::job::{RegisterJob, finish_script};
 use crate::commands::spec::{Answer, Running, Spec};
@@ -95,10 +96,12 @@ pub(crate) fn start_alone(caller: &Caller, keyspace: Keyspace, invocation: Arc<I
 async fn run_keyless(caller: &Caller, keyspace: Keyspace, invocation: Arc<Invocation>) -> Answer {
     let front_end = &caller.front_end;
     let first = invocation.clone();
-    match (front_end.workers.run(move || first.run_keyless()).await??, keyspace) {
-        (Keyless::Returned(returned), _) => finish_script(front_end, caller.team(), returned).await,
-        (Keyless::Touched(_), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),
-        (Keyless::Touched(key), Keyspace::Registers(db) | Keyspace::Bundle(db)) => {
+    match (front_end.workers.run(move || first.run_keyless()).await?, keyspace) {
+        (Ok(returned), _) => finish_script(front_end, caller.team(), returned).await,
+        (Err(Abort::Refused(failure)), _) => Err(failure),
+        (Err(Abort::NeedsPages), _) => unreachable!("a copy without a value misses no page"),
+        (Err(Abort::NeedsKey(_)), Keyspace::Quorum) => Err(front_end.refuse("EVAL")),
+        (Err(Abort::NeedsKey(key)), Keyspace::Registers(db) | Keyspace::Bundle(db)) => {
             let register = RegisterName { db, key };
             RegisterJob { register, job: Job::Procedure(invocation), finish: None }.enqueue(caller).await
         }

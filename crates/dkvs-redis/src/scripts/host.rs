@@ -13,15 +13,14 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_auth::Role;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::DATA_LEN_PER_ALLOWANCE;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
-use dkvs_transaction::jobs::Returned;
 use dkvs_transaction::jobs::calls::ScriptCalls;
+use dkvs_transaction::jobs::{Procedure, Returned};
 
 use super::admission::not_in_scripts;
 use super::counts::COUNTS_MISSED;
@@ -168,8 +167,8 @@ impl<'a, 'p> Host<'a, 'p> {
     }
 
     fn call_context(&self) -> CallContext {
-        let ScriptCall { db, seed, role, is_read_only, flush_right, .. } = self.invocation.call;
-        let may_write = !is_read_only && role.is_none_or(|role| role >= Role::Write);
+        let ScriptCall { db, seed, flush_right, .. } = self.invocation.call;
+        let may_write = !self.invocation.is_read_only();
         // Each command gets another seed, so that two random draws of one script differ.
         CallContext { db, seed: seed.wrapping_add(self.key_commands), may_write, flush_right }
     }

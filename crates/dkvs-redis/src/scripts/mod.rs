@@ -58,13 +58,6 @@ pub(crate) struct Invocation {
     pub(crate) transcript: Option<Box<Transcript>>,
 }
 
-/// How an attempt without a key has ended.
-pub(crate) enum Keyless {
-    Returned(Returned),
-    /// The script needs this key.
-    Touched(Bytes),
-}
-
 impl Invocation {
     pub(crate) fn new(front_end: &FrontEnd, script: Arc<Script>, call: ScriptCall) -> Self {
         Self {
@@ -91,17 +84,12 @@ impl Invocation {
     }
 
     /// Runs the script until it touches a key. Call this only on a worker.
-    pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
+    fn run_keyless(&self) -> Result<Returned, Abort> {
         let pages =
             AttemptPages::new(FetchedPages::default(), None, PageIds::default(), PageLimits::default());
         let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), &pages);
         copy.procedure_limits = procedure_limits::short();
-        match self.run_within(Reach::OneOf(&self.call.keys), &mut copy) {
-            Ok(returned) => Ok(Keyless::Returned(returned)),
-            Err(Abort::Refused(failure)) => Err(failure),
-            Err(Abort::NeedsKey(key)) => Ok(Keyless::Touched(key)),
-            Err(Abort::NeedsPages) => unreachable!("a copy without a value misses no page"),
-        }
+        self.run_within(Reach::OneOf(&self.call.keys), &mut copy)
     }
 
     fn run_within(&self, reach: Reach<'_>, copy: &mut WorkingCopy<'_>) -> Result<Returned, Abort> {

@@ -25,7 +25,7 @@ use crate::requests::Change;
 use crate::tracking::TrackedCommand;
 
 /// Whether a client may flush a database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum FlushRight {
     Granted,
     NeedsAdmin,

@@ -48,7 +48,7 @@ pub(crate) enum Watch {
 }
 
 /// The setting of `CLIENT REPLY`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Replies {
     On,
     Off,

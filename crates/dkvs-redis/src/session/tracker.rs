@@ -18,7 +18,7 @@ pub(crate) struct Tracker {
     pub(crate) command: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TrackingMode {
     /// All reads are tracked.
     Always,

@@ -36,11 +36,8 @@ pub(crate) fn slots(session: &mut Session, _: &[Bytes]) -> Answer {
 pub(crate) fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
     let port_name = if session.front_end().config.tls.is_some() { "tls-port" } else { "port" };
     let offset = replication_offset(session.front_end());
-    let map = |fields: Vec<(&str, Reply)>| {
-        Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
-    };
     let describe = |(index, node): (usize, &Address)| {
-        map(vec![
+        Reply::fields([
             ("id", Reply::text(node.id())),
             (port_name, Reply::Integer(node.port.into())),
             ("ip", Reply::text(&node.host)),
@@ -51,7 +48,7 @@ pub(crate) fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
         ])
     };
     let nodes = Reply::Array(all_nodes(session)?.iter().enumerate().map(describe).collect());
-    Ok(Reply::Array(vec![map(vec![("slots", Reply::Array(slot_range().into())), ("nodes", nodes)])]))
+    Ok(Reply::Array(vec![Reply::fields([("slots", Reply::Array(slot_range().into())), ("nodes", nodes)])]))
 }
 
 /// `CLUSTER NODES`

@@ -161,7 +161,7 @@ pub(crate) fn hello(session: &mut Session, arguments: &[Bytes]) -> Answer {
     if let Some(name) = name {
         about.name = Bytes::copy_from_slice(name);
     }
-    let pairs = [
+    Ok(Reply::fields([
         ("server", Reply::text("redis")),
         ("version", Reply::text(REDIS_VERSION)),
         ("proto", Reply::Integer(number.into())),
@@ -169,8 +169,7 @@ pub(crate) fn hello(session: &mut Session, arguments: &[Bytes]) -> Answer {
         ("mode", Reply::text(session.front_end().config.mode())),
         ("role", Reply::text("master")),
         ("modules", Reply::Array(Vec::new())),
-    ];
-    Ok(Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::text(name), value)).collect()))
+    ]))
 }
 
 /// Names appear in `CLIENT LIST`, where spaces separate the fields.

@@ -93,7 +93,7 @@ pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
         fields.extend([("scope", Reply::text(scope.name())), ("datacenter", Reply::text(datacenter))]);
     }
     session.caller.quorum_choice = choice;
-    Ok(pairs(fields))
+    Ok(Reply::fields(fields))
 }
 
 /// `DKVS.EXPLAIN key`: the key's partition, and the copy of each owner.
@@ -110,14 +110,17 @@ pub(crate) fn explain(caller: &Caller, arguments: &[Bytes]) -> Result<Running, F
         let asked = owners
             .map(|name| caller.front_end.cluster.explain(name, key.clone()).map(|report| copy(name, report)));
         let copies = join_all(asked).await;
-        Ok(pairs(vec![("partition", Reply::text(partition.to_string())), ("owners", Reply::Array(copies))]))
+        Ok(Reply::fields([
+            ("partition", Reply::text(partition.to_string())),
+            ("owners", Reply::Array(copies)),
+        ]))
     })
 }
 
 fn copy(server: &ServerName, report: Result<KeyReport, dkvs::Error>) -> Reply {
     let server = ("server", Reply::text(server.to_string()));
     match report {
-        Ok(report) => pairs(vec![
+        Ok(report) => Reply::fields([
             server,
             ("record", Reply::text(format!("{:?}", report.hash))),
             ("siblings", Reply::count(report.siblings.len())),
@@ -125,10 +128,6 @@ fn copy(server: &ServerName, report: Result<KeyReport, dkvs::Error>) -> Reply {
             ("damaged", Reply::Integer(report.is_damaged.into())),
             ("hints", Reply::count(report.hints.len())),
         ]),
-        Err(error) => pairs(vec![server, ("error", Reply::text(error.to_string()))]),
+        Err(error) => Reply::fields([server, ("error", Reply::text(error.to_string()))]),
     }
-}
-
-fn pairs(pairs: Vec<(&str, Reply)>) -> Reply {
-    Reply::Map(pairs.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
 }

@@ -114,9 +114,6 @@ impl Options {
             let len = self.with_match_len.then(|| Reply::count(runs[0].len()));
             Reply::Array(runs.iter().map(ends).chain(len).collect())
         });
-        Reply::Map(vec![
-            (Reply::text("matches"), Reply::Array(shown.collect())),
-            (Reply::text("len"), Reply::count(common.len())),
-        ])
+        Reply::fields([("matches", Reply::Array(shown.collect())), ("len", Reply::count(common.len()))])
     }
 }

@@ -107,7 +107,7 @@ async fn of_kind(
     let check = |key: Bytes| async move {
         let (reply, _) = run_operation(caller, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
         let has_type = matches!(reply, OperationReply::Kind(Some(kind)) if is(name, kind.name()));
-        Ok(if has_type { Some(key) } else { None })
+        Ok::<_, Failure>(if has_type { Some(key) } else { None })
     };
     each(found, check).await.into_iter().filter_map(Result::transpose).collect()
 }

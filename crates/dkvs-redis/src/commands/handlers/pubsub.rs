@@ -108,7 +108,7 @@ async fn ask_others(caller: &Caller, ask: ChannelAsk) -> Vec<FrontEndAnswer> {
         return Vec::new();
     }
     let peers = &caller.front_end.peers;
-    peers.ask_all(&peers.in_protocol(ask)).await
+    peers.ask_each(&peers.in_protocol(ask)).await.into_iter().filter_map(|(_, answer)| answer).collect()
 }
 
 /// The names of all commands and subcommands for shard channels begin with an S, and no others do.

@@ -67,11 +67,9 @@ pub(crate) fn exists(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     let scripts = caller.front_end.scripts.clone();
     let hashes = arguments[2..].to_vec();
     start(async move {
-        let exists = |sha: Bytes| {
-            let scripts = &scripts;
-            async move { Ok(Reply::Integer(scripts.find(&sha).await.is_some().into())) }
-        };
-        each(hashes, exists).await.into_iter().collect::<Result<_, _>>().map(Reply::Array)
+        let scripts = &scripts;
+        let exists = |sha: Bytes| async move { Reply::Integer(scripts.find(&sha).await.is_some().into()) };
+        Ok(Reply::Array(each(hashes, exists).await))
     })
 }
 

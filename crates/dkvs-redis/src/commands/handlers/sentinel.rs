@@ -77,7 +77,5 @@ fn describe(name: &str, address: &Address, flags: &str, more: &[(&str, &str)]) -
     let port = address.port.to_string();
     let id = address.id();
     let fields = [("name", name), ("ip", &address.host), ("port", &port), ("runid", &id), ("flags", flags)];
-    Reply::Map(
-        fields.iter().chain(more).map(|(name, value)| (Reply::text(*name), Reply::text(*value))).collect(),
-    )
+    Reply::fields(fields.iter().chain(more).map(|(name, value)| (*name, Reply::text(*value))))
 }

@@ -110,10 +110,10 @@ pub(crate) fn getredir(session: &mut Session, _: &[Bytes]) -> Answer {
 /// `CLIENT TRACKINGINFO`
 pub(crate) fn trackinginfo(session: &mut Session, _: &[Bytes]) -> Answer {
     let flags = session.tracker.as_deref().map_or(vec!["off"], flags_of);
-    Ok(Reply::Map(vec![
-        (Reply::text("flags"), Reply::Set(flags.into_iter().map(Reply::text).collect())),
-        (Reply::text("redirect"), Reply::Integer(session.client.about().redirect_number())),
-        (Reply::text("prefixes"), Reply::Array(prefixes_of(session).into_iter().map(Reply::Bulk).collect())),
+    Ok(Reply::fields([
+        ("flags", Reply::Set(flags.into_iter().map(Reply::text).collect())),
+        ("redirect", Reply::Integer(session.client.about().redirect_number())),
+        ("prefixes", Reply::Array(prefixes_of(session).into_iter().map(Reply::Bulk).collect())),
     ]))
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
         let wanted = usize::try_from(replicas).unwrap_or(0).saturating_add(1);
         let of_keys = holders_of_quorum_keys(&caller, wanted.min(copies), copies, deadline);
         let (of_keys, of_registers) = join(of_keys, holders_of_registers(&caller, wanted, deadline)).await;
-        let fewest = of_keys?.into_iter().chain(of_registers).min().unwrap_or(copies);
+        let fewest = of_keys.into_iter().chain(of_registers).min().unwrap_or(copies);
         Ok(Reply::count(fewest.saturating_sub(1)))
     }))
 }
@@ -56,7 +56,7 @@ async fn holders_of_quorum_keys(
     wanted: usize,
     copies: usize,
     deadline: Option<Instant>,
-) -> Result<Option<usize>, Failure> {
+) -> Option<usize> {
     let written = std::mem::take(&mut caller.recent_writes().keys);
     let confirmed = each(written, |(key, acked)| async move {
         let held = if acked < wanted {
@@ -64,14 +64,14 @@ async fn holders_of_quorum_keys(
         } else {
             None
         };
-        Ok((key, held.unwrap_or(acked)))
+        (key, held.unwrap_or(acked))
     });
-    let confirmed: Vec<(_, usize)> = confirmed.await.into_iter().collect::<Result<_, Failure>>()?;
+    let confirmed = confirmed.await;
     let mut writes = caller.recent_writes();
     let fewest = confirmed.iter().map(|(_, acked)| *acked).chain(writes.fewest_before).min();
     // The writes are put back, because a later `WAIT` may ask for more owners.
     writes.keys.extend(confirmed.into_iter().filter(|(_, acked)| *acked < copies));
-    Ok(fewest)
+    fewest
 }
 
 /// Like [`holders_of_quorum_keys`], for registers and bundles.
@@ -90,9 +90,9 @@ async fn holders_of_registers(caller: &Caller, wanted: usize, deadline: Option<I
         if holders >= copies {
             caller.recent_writes().registers.remove(&name);
         }
-        Ok(holders.min(copies))
+        holders.min(copies)
     };
-    each(names, count).await.into_iter().flatten().min()
+    each(names, count).await.into_iter().min()
 }
 
 /// Reads a key until `wanted` owners agree. `None` if the deadline passes first.

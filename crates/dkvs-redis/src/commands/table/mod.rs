@@ -91,17 +91,6 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_found_in_any_case() {
-        for command in &*COMMANDS {
-            assert_eq!(
-                find(command.name.to_uppercase().as_bytes()).map(|spec| spec.name),
-                Some(command.name)
-            );
-        }
-        assert!(find(b"").is_none() && find(&[b'a'; NAME_LEN_MAX + 1]).is_none());
-    }
-
-    #[test]
     fn the_documentation_has_every_command() {
         let page = reference();
         for command in &*COMMANDS {
@@ -174,5 +163,6 @@ mod tests {
         for name in ["", "ge", "gett", "GET ", "zzz"] {
             assert!(find(name.as_bytes()).is_none(), "{name}");
         }
+        assert!(find(&[b'a'; NAME_LEN_MAX + 1]).is_none());
     }
 }

@@ -37,7 +37,7 @@ const TOO_MANY_TO_COPY: Failure = Failure::fixed(
 );
 
 /// What a command does to a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UpdateAction {
     Keep,
     /// Sets or clears the expiry.
