@@ -32,7 +32,7 @@ use crate::peers::Peers;
 /// How long a command waits for the last front ends, if a majority has answered.
 const STRAGGLERS_WAIT_MAX: Duration = Duration::from_millis(200);
 
-/// The pause between two rounds of [`SharedScripts::catch_up`].
+/// The pause between two passes of [`SharedScripts::catch_up`].
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(250);
 
 /// From how many others a new front end copies. One is too few, because it may have just started too.
@@ -86,7 +86,7 @@ impl SharedScripts {
 
     /// Empties the caches of all front ends.
     pub(crate) async fn flush(&self) {
-        // The answers may show an earlier flush with a higher number, which the second round exceeds.
+        // The answers may show an earlier flush with a higher number, which the second attempt exceeds.
         for _ in 0..2 {
             let number = time::wall(time::now()).max(self.last_flush().saturating_add(1));
             drop(self.follow_flush(number));

@@ -24,10 +24,10 @@ pub(super) const COUNTS_MISSED: Failure =
     Failure::fixed("ERR the script needs the subscribers of other servers");
 
 /// How often one script asks for channels by name. A census follows.
-const ROUNDS_MAX: usize = 2;
+const QUERIES_MAX: usize = 2;
 
-/// No further channel joins a round that has so many bytes.
-const ROUND_LEN: usize = 1 << 20;
+/// No further channel joins a query that has so many bytes.
+const QUERY_LEN: usize = 1 << 20;
 
 /// What a channel costs beside its name.
 const CHANNEL_LEN: usize = 32;
@@ -38,10 +38,10 @@ pub(crate) struct Counts(Mutex<Learned>);
 #[derive(Default)]
 struct Learned {
     known: BTreeMap<Topic, usize>,
-    /// The channels to ask for in the next round.
+    /// The channels to ask for in the next query.
     missed: BTreeSet<Topic>,
     missed_len: usize,
-    rounds: usize,
+    queries: usize,
     /// The subscribers of each channel and pattern.
     census: Option<BTreeMap<Topic, usize>>,
 }
@@ -56,7 +56,7 @@ impl Counts {
         if let Some(census) = &learned.census {
             return Some(receivers(census, channel));
         }
-        if learned.missed_len < ROUND_LEN && learned.missed.insert(channel.clone()) {
+        if learned.missed_len < QUERY_LEN && learned.missed.insert(channel.clone()) {
             learned.missed_len += CHANNEL_LEN + channel.name.len();
         }
         None
@@ -88,7 +88,7 @@ pub(crate) async fn learn_missed(peers: &Arc<Peers>, scripts: &[Arc<Invocation>]
             continue;
         }
         has_learned = true;
-        if lock(learned).rounds == ROUNDS_MAX {
+        if lock(learned).queries == QUERIES_MAX {
             let census = peers.take_census(script.team()).await;
             lock(learned).census = Some(census);
             continue;
@@ -97,7 +97,7 @@ pub(crate) async fn learn_missed(peers: &Arc<Peers>, scripts: &[Arc<Invocation>]
         let mut learned = lock(learned);
         learned.known.extend(channels.into_iter().zip(counts));
         learned.missed_len = 0;
-        learned.rounds += 1;
+        learned.queries += 1;
     }
     has_learned
 }

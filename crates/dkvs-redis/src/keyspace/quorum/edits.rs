@@ -66,34 +66,34 @@ impl Edits {
 
     /// Edits a key until no more commands wait for it.
     async fn serve(self: Arc<Self>, name: QueueName) {
-        while let Some(mut round) = self.next_round(&name) {
+        while let Some(mut batch) = self.next_batch(&name) {
             self.client.await_grace().await;
-            round.retain(|waiting| !waiting.caller.is_closed());
-            let Some(edited) = self.send(&name, &mut round).await else { continue };
-            if round.len() > 1 && edited.as_ref().is_ok_and(has_overfilled) {
+            batch.retain(|waiting| !waiting.caller.is_closed());
+            let Some(edited) = self.send(&name, &mut batch).await else { continue };
+            if batch.len() > 1 && edited.as_ref().is_ok_and(has_overfilled) {
                 // Nothing was changed. The commands are resent for each client alone, so that only those that do not
                 // fit get the error.
-                for mut waiting in round {
+                for mut waiting in batch {
                     if let Some(edited) = self.send(&name, slice::from_mut(&mut waiting)).await {
                         tell([waiting], edited);
                     }
                 }
             } else {
-                tell(round, edited);
+                tell(batch, edited);
             }
         }
     }
 
     /// `None` if no connection waits for the edit any more.
-    async fn send(&self, name: &QueueName, round: &mut [WaitingCommands]) -> Option<Result<Edited, Failure>> {
-        let commands: Vec<_> = round.iter().flat_map(|waiting| &waiting.commands).cloned().collect();
-        let callers = Vec::from_iter(round.iter_mut().map(|waiting| &mut waiting.caller));
+    async fn send(&self, name: &QueueName, batch: &mut [WaitingCommands]) -> Option<Result<Edited, Failure>> {
+        let commands: Vec<_> = batch.iter().flat_map(|waiting| &waiting.commands).cloned().collect();
+        let callers = Vec::from_iter(batch.iter_mut().map(|waiting| &mut waiting.caller));
         let edited = while_awaited(callers, self.client.edit(&name.key, name.choice, &commands)).await?;
         Some(edited.map_err(Failure::from))
     }
 
     /// Dequeues as many commands as fit one edit. If none waits, it releases the key.
-    fn next_round(&self, name: &QueueName) -> Option<Vec<WaitingCommands>> {
+    fn next_batch(&self, name: &QueueName) -> Option<Vec<WaitingCommands>> {
         let mut waiting = lock(&self.waiting);
         if waiting.try_release(name) {
             return None;
@@ -115,8 +115,8 @@ fn has_overfilled(edited: &Edited) -> bool {
 }
 
 /// Gives each client the replies to its own commands.
-fn tell(round: impl IntoIterator<Item = WaitingCommands>, mut edited: Result<Edited, Failure>) {
-    for WaitingCommands { commands, caller } in round {
+fn tell(batch: impl IntoIterator<Item = WaitingCommands>, mut edited: Result<Edited, Failure>) {
+    for WaitingCommands { commands, caller } in batch {
         let own = match &mut edited {
             Ok(Edited { replies, acked }) => {
                 Ok(Edited { replies: replies.drain(..commands.len()).collect(), acked: *acked })

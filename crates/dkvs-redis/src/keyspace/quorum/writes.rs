@@ -41,7 +41,7 @@ enum WriteOrUpdate {
 /// The commands taken from a queue at one time. Either list may run first, because no connection has commands in both:
 /// a pipeline never has a write and an update of the same key in flight together (`connection/footprint.rs`).
 #[derive(Default)]
-struct WriteRound {
+struct WriteBatch {
     writes: SmallVec<[Write; 1]>,
     updates: VecDeque<Update>,
 }
@@ -97,28 +97,28 @@ impl Writes {
     fn add(self: &Arc<Self>, key: Bytes, choice: Chosen, command: WriteOrUpdate) {
         let name = QueueName { key, choice };
         let Some(first) = lock(&self.waiting).start_or_push(name.clone(), command) else { return };
-        let mut round = WriteRound::default();
-        round.push(first);
-        tokio::spawn(self.clone().serve(name, round));
+        let mut batch = WriteBatch::default();
+        batch.push(first);
+        tokio::spawn(self.clone().serve(name, batch));
     }
 
     /// Writes a key until no more commands wait for it.
-    async fn serve(self: Arc<Self>, name: QueueName, mut round: WriteRound) {
+    async fn serve(self: Arc<Self>, name: QueueName, mut batch: WriteBatch) {
         loop {
-            while !round.writes.is_empty() {
-                self.write_some(&mut round.writes, name.choice).await;
+            while !batch.writes.is_empty() {
+                self.write_some(&mut batch.writes, name.choice).await;
             }
-            while !round.updates.is_empty() {
+            while !batch.updates.is_empty() {
                 // Boxed, to keep the future of a plain write small.
-                Box::pin(updates::run_some(&self.client, &self.reads, &name, &mut round.updates)).await;
+                Box::pin(updates::run_some(&self.client, &self.reads, &name, &mut batch.updates)).await;
             }
             if lock(&self.waiting).try_release(&name) {
                 return;
             }
             let arrived = lock(&self.waiting).take(&name, |_| true);
-            round.writes.reserve(arrived.len());
+            batch.writes.reserve(arrived.len());
             for command in arrived {
-                round.push(command);
+                batch.push(command);
             }
         }
     }
@@ -140,7 +140,7 @@ impl Writes {
     }
 }
 
-impl WriteRound {
+impl WriteBatch {
     fn push(&mut self, command: WriteOrUpdate) {
         match command {
             WriteOrUpdate::Write(write) => self.writes.push(write),
