@@ -13,7 +13,7 @@ use crate::reply::{Class, Reply};
 use crate::slot::Slot;
 use crate::stored_string::StoredString;
 use crate::tree::Pager;
-use crate::words::{is, number};
+use crate::words::{is, number, offsets};
 use crate::work::WorkBudget;
 
 /// A Redis command for the bits of a string.
@@ -142,14 +142,8 @@ impl Span {
 
     fn bits(self, string_len: usize) -> Range<usize> {
         let unit = if self.is_in_bits { 1 } else { 8 };
-        let len = string_len * 8 / unit;
-        let index = |offset: i64| {
-            let size = usize::try_from(offset.unsigned_abs()).unwrap_or(usize::MAX);
-            if offset < 0 { len.saturating_sub(size) } else { size.min(len) }
-        };
-        let start = index(self.first);
-        let end = len.min(index(self.last.unwrap_or(-1)) + 1);
-        if start < end { start * unit..end * unit } else { 0..0 }
+        let units = offsets(string_len * 8 / unit, self.first, self.last.unwrap_or(-1));
+        units.start * unit..units.end * unit
     }
 }
 

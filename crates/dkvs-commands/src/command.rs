@@ -1,5 +1,4 @@
-//! All commands in one enum, with their encoding. "Protocol N" is a version of the protocol between servers: a command
-//! that needs it is sent only once all servers speak it.
+//! All commands in one enum, with their encoding.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -112,7 +111,9 @@ impl Command {
             ("incr", []) => add(1),
             ("decr", []) => add(-1),
             ("incrby", [by]) => add(number(by)?),
-            ("decrby", [by]) => add(number(by)?.checked_neg().ok_or(ParseError::DecrementOverflow)?),
+            ("decrby", [by]) => {
+                add(number(by)?.checked_neg().ok_or(ParseError::Other("decrement would overflow"))?)
+            }
             ("del" | "unlink" | "incr" | "decr" | "incrby" | "decrby", _) => {
                 return Err(ParseError::arity(name));
             }
@@ -253,7 +254,7 @@ impl Command {
         if len > len_max { Err(CommandError::TooLong) } else { Ok(()) }
     }
 
-    /// Runs the command on `slot`, which holds a whole value. A [`Runner`](crate::pages::Runner) runs it on a
+    /// Runs the command on `slot`, which holds a whole value. A [`Runner`](crate::transaction::Runner) runs it on a
     /// descriptor.
     pub fn run(&self, slot: &mut Slot) -> Reply {
         self.run_with(slot, None)

@@ -209,12 +209,6 @@ pub enum ParseError {
     /// The named options contradict each other.
     #[error("ERR {0} options at the same time are not compatible")]
     Incompatible(&'static str),
-    /// `DECRBY` cannot negate its argument.
-    #[error("ERR decrement would overflow")]
-    DecrementOverflow,
-    /// `SETRANGE` has a negative offset.
-    #[error("ERR offset is out of range")]
-    Offset,
     /// The named command would change one key based on another.
     #[error("ERR {0} takes one key here, in all its places: for several keys in one step, {USE_BUNDLE}")]
     SeveralKeys(String),
@@ -328,8 +322,6 @@ impl ParseError {
             | Self::Syntax
             | Self::UnsupportedOption(_)
             | Self::Incompatible(_)
-            | Self::DecrementOverflow
-            | Self::Offset
             | Self::NoSource(_)
             | Self::Other(_)
             | Self::Subcommand(..)

@@ -74,10 +74,6 @@ pub(crate) struct ItemWriter {
 pub(crate) struct Word(#[serde(with = "wire::bytes")] Bytes);
 
 impl Items {
-    pub(crate) fn pack<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Result<Self, CommandError> {
-        Self::pack_within(items, ITEMS_LEN_MAX)
-    }
-
     /// Packs items, and fails as soon as they exceed `len_max`, so the iterator may be of any length.
     pub(crate) fn pack_within<'a>(
         items: impl IntoIterator<Item = Item<'a>>,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::double::Double;
 use crate::error::CommandError;
-use crate::items::{Item, Items};
+use crate::items::{ITEMS_LEN_MAX, Item, Items};
 use crate::slot::optional_value;
 
 /// Where a command may run.
@@ -105,7 +105,7 @@ impl Reply {
     }
 
     pub(crate) fn array<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Result<Self, CommandError> {
-        Ok(Self::Items(Shape::Array, Items::pack(items)?))
+        Ok(Self::Items(Shape::Array, Items::pack_within(items, ITEMS_LEN_MAX)?))
     }
 
     /// The length of the value that the reply carries.

@@ -14,7 +14,7 @@ use crate::reply::{Class, Reply};
 use crate::slot::{Slot, signed};
 use crate::stored_string::{StoredString, StringDraft};
 use crate::tree::Pager;
-use crate::words::{is, number};
+use crate::words::{is, not_negative, number, offsets};
 
 /// A Redis command that reads or writes a string.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +104,7 @@ impl StringCommand {
             ("append", [tail]) => Self::Append(tail.clone()),
             ("strlen", []) => Self::Len,
             ("setrange", [offset, part]) => {
-                Self::SetRange(number(offset)?.try_into().map_err(|_| ParseError::Offset)?, part.clone())
+                Self::SetRange(not_negative(offset, "offset is out of range")? as u64, part.clone())
             }
             ("getrange" | "substr", [start, end]) => Self::GetRange(number(start)?, number(end)?),
             ("incrbyfloat", [by]) => Self::AddFloat(by.clone()),
@@ -284,16 +284,9 @@ fn overwrite(
     Ok(reply)
 }
 
-/// The offsets from `start` to `end`, inclusive, in a string of this length. Negative ones count from the end.
+/// The [`offsets`] that `GETRANGE` selects in a string of this length.
 fn range(len: usize, start: i64, end: i64) -> Range<usize> {
-    let len = i64::try_from(len).unwrap_or(i64::MAX);
-    let index = |index: i64| if index < 0 { index.saturating_add(len).max(0) } else { index };
     // Two offsets before the string would both become 0, and select the first byte although the range is empty.
     let is_reversed = start < 0 && end < 0 && start > end;
-    let from = index(start);
-    let to = index(end).min(len - 1);
-    match (usize::try_from(from), usize::try_from(to)) {
-        (Ok(from), Ok(to)) if from <= to && !is_reversed => from..to + 1,
-        _ => 0..0,
-    }
+    if is_reversed { 0..0 } else { offsets(len, start, end) }
 }

@@ -1,5 +1,7 @@
 //! Integers and keywords as Redis reads them.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use crate::error::{CommandError, ParseError};
@@ -72,6 +74,18 @@ pub(crate) fn negatable(text: &[u8]) -> Result<i64, ParseError> {
     const RANGE: &str =
         "value is out of range, value must between -9223372036854775807 and 9223372036854775807";
     Some(number(text)?).filter(|number| *number != i64::MIN).ok_or(ParseError::Other(RANGE))
+}
+
+/// The offsets from `first` to `last`, inclusive, in a string of `len` bytes or bits. Negative ones count from the end,
+/// and those before the string become 0.
+pub(crate) fn offsets(len: usize, first: i64, last: i64) -> Range<usize> {
+    let index = |offset: i64| {
+        let size = usize::try_from(offset.unsigned_abs()).unwrap_or(usize::MAX);
+        if offset < 0 { len.saturating_sub(size) } else { size.min(len) }
+    };
+    let start = index(first);
+    let end = len.min(index(last) + 1);
+    if start < end { start..end } else { 0..0 }
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ const UNDO_LEN_MAX: usize = 512 << 10;
 
 /// `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX`, `BLMPOP`, `BZMPOP`, `BLMOVE` or `BRPOPLPUSH`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BlockingPop {
     /// The keys. The pop uses the first that has elements.
     #[serde(with = "wire::keys")]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use serde::{Deserialize, Serialize};
 
-use super::flat::{Element, Flat, set_order};
+use super::flat::{Element, Flat};
 use super::shown::Shown;
 use super::table::Table;
 use crate::double;
@@ -178,11 +178,7 @@ impl Combination {
             (Operator::Intersection, [first, others @ ..]) => intersection(*first, others, options.aggregate),
             (Operator::Difference, [first, others @ ..]) => difference(*first, others),
         };
-        if self.has_scores {
-            members.sort_unstable_by(Element::by_score);
-        } else {
-            members.sort_by_cached_key(|member| set_order(member.name));
-        }
+        Element::sort(self.kinds()[0], &mut members);
         Ok((members, options))
     }
 }

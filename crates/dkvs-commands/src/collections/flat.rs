@@ -164,6 +164,15 @@ impl<'a> Element<'a> {
         Self { name, value: &[], score }
     }
 
+    /// Brings the members of a set or a sorted set into their stored order. Other kinds keep the order that they have.
+    pub(super) fn sort(kind: Kind, elements: &mut [Self]) {
+        match kind {
+            Kind::SET => elements.sort_by_cached_key(|element| set_order(element.name)),
+            Kind::SORTED_SET => elements.sort_unstable_by(Self::by_score),
+            _ => {}
+        }
+    }
+
     /// The order of a sorted set.
     pub(crate) fn by_score(&self, other: &Self) -> Ordering {
         self.stored_score().total_cmp(&other.stored_score()).then_with(|| self.name.cmp(other.name))

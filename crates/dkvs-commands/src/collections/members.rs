@@ -9,7 +9,7 @@ use dkvs_core::merging::{Editor, Member};
 use dkvs_core::register::{Kind, Value};
 
 use super::command::{CollectionCommand, Operation};
-use super::flat::{Element, Flat, set_order};
+use super::flat::{Element, Flat};
 use super::hashes::HashCommand;
 use super::plain::{Collection, last_of_each_name};
 use super::sets::SetCommand;
@@ -132,11 +132,7 @@ pub(crate) fn encode(kind: Kind, mut members: Vec<Member>) -> Option<Bytes> {
         return members.pop().map(|counter| counter.value);
     }
     let mut elements: Vec<_> = members.iter().map(|member| element(kind, member)).collect();
-    match kind {
-        Kind::SET => elements.sort_by_cached_key(|element| set_order(element.name)),
-        Kind::SORTED_SET => elements.sort_unstable_by(Element::by_score),
-        _ => {}
-    }
+    Element::sort(kind, &mut elements);
     Flat::encode(kind, elements, usize::MAX).ok()?
 }
 

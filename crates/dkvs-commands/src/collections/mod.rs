@@ -39,13 +39,12 @@ mod streamed;
 pub(crate) mod table;
 mod whole;
 
-pub(crate) use self::streamed::describe_tree;
 pub use blocking::BlockingPop;
 pub use combine::Combination;
 pub use command::CollectionCommand;
 pub use flat::Element;
 pub(crate) use flat::partition_point;
-pub(crate) use paged::Paged;
+pub(crate) use paged::{Paged, describe_tree};
 pub use plain::Collection;
 pub use several_keys::SeveralKeys;
 pub use streamed::EntryOrder;

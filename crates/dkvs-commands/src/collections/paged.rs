@@ -1,4 +1,4 @@
-//! A collection as a [tree of pages](crate::pages): how its elements become entries, and in which order.
+//! A collection as a [tree of pages](crate::tree): how its elements become entries, and in which order.
 //!
 //! This format is stored on disk, so it must never change. The first eight bytes of an entry are its key.
 //!
@@ -78,9 +78,7 @@ impl<'a> Paged<'a> {
         let by_position = flat.all().filter_map(|element| ordered_entry(kind, element));
         let by_name = by_name.into_iter().map(|(_, at)| hashed_entry(kind, flat.entry(at), at as u64));
         let root = build(by_position.chain(by_name), pager).ok_or(CommandError::Malformed)?;
-        let insertions = flat.len() as u64;
-        Ok(Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 }
-            .encode())
+        Ok(describe_tree(kind, root).encode())
     }
 
     /// The same collection as one value.
@@ -365,8 +363,14 @@ fn score_of(key: u64) -> f64 {
     f64::from_bits(if key & SIGN == 0 { !key } else { key & !SIGN })
 }
 
+/// The descriptor of a collection whose tree was built from its entries.
+pub(crate) fn describe_tree(kind: Kind, root: Child) -> Descriptor {
+    let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
+    Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 }
+}
+
 /// The length of a tree's collection in flat form. The two forms differ by a fixed number of bytes for each entry.
-pub(super) fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
+fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
     let elements_len = match kind {
         Kind::LIST | Kind::STREAM => len + 4 * count,
         Kind::SET => len.saturating_sub(4 * count),

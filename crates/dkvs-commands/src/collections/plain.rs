@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs_core::register::{COLLECTION_LEN_MAX, ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 
-use super::flat::{Element, Flat, set_order};
+use super::flat::{Element, Flat};
 use crate::error::CommandError;
 
 /// The elements of a hash, list, set or sorted set.
@@ -25,22 +25,17 @@ impl Collection {
     /// Undoes [`encode`](Self::encode). `None` for any other bytes, and for other kinds.
     #[must_use]
     pub fn decode(kind: Kind, bytes: &Bytes) -> Option<Self> {
-        let entries = Flat::open(kind, bytes).and_then(Flat::checked).ok()?.all();
-        let part = |part| bytes.slice_ref(part);
-        let collection = match kind {
-            Kind::HASH => Self::Hash(entries.map(|entry| (part(entry.name), part(entry.value))).collect()),
-            Kind::LIST => Self::List(entries.map(|entry| part(entry.name)).collect()),
-            Kind::SET => Self::Set(entries.map(|entry| part(entry.name)).collect()),
-            Kind::SORTED_SET => {
-                Self::SortedSet(entries.map(|entry| (part(entry.name), entry.score)).collect())
-            }
-            _ => return None,
-        };
+        let collection = Self::gather(kind, Element::all_of(kind, bytes)?, |part| bytes.slice_ref(part))?;
         // A collection has only one encoding, so this checks order, index and uniqueness.
         if collection.encode_within(bytes.len()).ok()? != bytes {
             return None;
         }
         Some(collection)
+    }
+
+    /// Copies elements. `None` if the kind is not a hash, list, set or sorted set.
+    pub fn of_elements<'a>(kind: Kind, elements: impl Iterator<Item = Element<'a>>) -> Option<Self> {
+        Self::gather(kind, elements, Bytes::copy_from_slice)
     }
 
     /// The kind of the value.
@@ -74,6 +69,23 @@ impl Collection {
         self.encode_within(COLLECTION_LEN_MAX)
     }
 
+    /// `own` copies or shares the bytes of a name or a value.
+    fn gather<'a>(
+        kind: Kind,
+        elements: impl Iterator<Item = Element<'a>>,
+        own: impl Fn(&[u8]) -> Bytes,
+    ) -> Option<Self> {
+        Some(match kind {
+            Kind::HASH => Self::Hash(elements.map(|field| (own(field.name), own(field.value))).collect()),
+            Kind::LIST => Self::List(elements.map(|element| own(element.name)).collect()),
+            Kind::SET => Self::Set(elements.map(|member| own(member.name)).collect()),
+            Kind::SORTED_SET => {
+                Self::SortedSet(elements.map(|member| (own(member.name), member.score)).collect())
+            }
+            _ => return None,
+        })
+    }
+
     /// The bytes of its longest element, with its field.
     fn longest_element(&self) -> usize {
         let longest = match self {
@@ -85,26 +97,20 @@ impl Collection {
     }
 
     fn encode_within(&self, len_max: usize) -> Result<Bytes, CommandError> {
-        let entries = match self {
+        let mut entries = match self {
             Self::Hash(fields) => {
                 last_of_each_name(fields.iter().map(|(name, value)| Element::field(name, value)))
             }
             Self::List(elements) => elements.iter().map(|element| Element::named(element)).collect(),
-            Self::Set(members) => {
-                let mut entries = last_of_each_name(members.iter().map(|member| Element::named(member)));
-                entries.sort_by_cached_key(|entry| set_order(entry.name));
-                entries
-            }
+            Self::Set(members) => last_of_each_name(members.iter().map(|member| Element::named(member))),
             Self::SortedSet(members) if members.iter().any(|(_, score)| score.is_nan()) => {
                 return Err(CommandError::NotFloat);
             }
             Self::SortedSet(members) => {
-                let mut entries =
-                    last_of_each_name(members.iter().map(|(name, score)| Element::scored(name, *score)));
-                entries.sort_unstable_by(Element::by_score);
-                entries
+                last_of_each_name(members.iter().map(|(name, score)| Element::scored(name, *score)))
             }
         };
+        Element::sort(self.kind(), &mut entries);
         Flat::encode(self.kind(), entries, len_max)
             .map_err(|_| CommandError::TooLong)?
             .ok_or(CommandError::Malformed)

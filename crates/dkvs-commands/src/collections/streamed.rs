@@ -2,14 +2,12 @@
 //! sorted set has two entries for each member: the *first half* of its tree is ordered by score, and the *second half*
 //! by the hash of the name.
 
-use bytes::Bytes;
 use dkvs_core::register::Kind;
-use dkvs_proto::page::{Child, Descriptor, Page, key_of};
+use dkvs_proto::page::{Descriptor, Page, key_of};
 
 use super::bundle::entry::KeyRecord;
 use super::flat::{Element, Flat, Number, has_index};
-use super::paged::{decode_entry, flat_len, hashed_entry, insertion, ordered_entry};
-use super::plain::Collection;
+use super::paged::{decode_entry, describe_tree, hashed_entry, insertion, ordered_entry};
 use crate::tree::TreeBuilder;
 
 /// An order of a tree's entries.
@@ -89,27 +87,5 @@ impl TreeBuilder {
     pub fn finish(self, kind: Kind) -> Option<(Descriptor, Vec<Vec<Page>>)> {
         let (root, batches) = self.into_root()?;
         Some((describe_tree(kind, root), batches))
-    }
-}
-
-/// The descriptor of a collection whose tree was built from its entries.
-pub(crate) fn describe_tree(kind: Kind, root: Child) -> Descriptor {
-    let insertions = root.count as u64 / if kind == Kind::SORTED_SET { 2 } else { 1 };
-    Descriptor { root, flat_len: flat_len(kind, root), insertions, garbage: 0, generation: 0 }
-}
-
-impl Collection {
-    /// Copies elements. `None` if the kind is not a hash, list, set or sorted set.
-    pub fn of_elements<'a>(kind: Kind, elements: impl Iterator<Item = Element<'a>>) -> Option<Self> {
-        let copy = Bytes::copy_from_slice;
-        Some(match kind {
-            Kind::HASH => Self::Hash(elements.map(|field| (copy(field.name), copy(field.value))).collect()),
-            Kind::LIST => Self::List(elements.map(|element| copy(element.name)).collect()),
-            Kind::SET => Self::Set(elements.map(|member| copy(member.name)).collect()),
-            Kind::SORTED_SET => {
-                Self::SortedSet(elements.map(|member| (copy(member.name), member.score)).collect())
-            }
-            _ => return None,
-        })
     }
 }

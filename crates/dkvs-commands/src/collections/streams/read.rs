@@ -50,10 +50,6 @@ pub struct StreamRead {
     starts: Vec<Option<StreamId>>,
 }
 
-#[expect(
-    clippy::missing_errors_doc,
-    reason = "they are those that Redis gives for the arguments, or their length"
-)]
 impl StreamRead {
     /// Reads a Redis command from its name, in any case, and all its arguments.
     pub fn parse(name: &[u8], mut words: &[Bytes]) -> Result<Self, ParseError> {
