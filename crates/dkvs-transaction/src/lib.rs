@@ -42,11 +42,11 @@ pub mod procedure_limits;
 pub mod reply_budget;
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkvs_driver::Driver;
 use dkvs_driver::register::PageMemory;
+use dkvs_driver::{Driver, lock};
 use dkvs_metrics::LenEstimate;
 
 use self::backpressure::Backpressure;
@@ -111,12 +111,10 @@ impl Transactions {
 
     /// A handle for another thread, which shares the transaction queues and the page cache.
     pub fn with_thread(&self, cluster: Driver, workers: Arc<Workers>) -> Arc<Self> {
-        let arrivals = self.arrivals.clone();
-        let forecasts = self.forecasts.clone();
         Arc::new(Self {
             long_steps: self.long_steps.clone(),
-            arrivals,
-            forecasts,
+            arrivals: self.arrivals.clone(),
+            forecasts: self.forecasts.clone(),
             routes: self.routes.clone(),
             expired_keys: self.expired_keys.clone(),
             ..Self::new(
@@ -129,9 +127,4 @@ impl Transactions {
             )
         })
     }
-}
-
-/// Ignores poisoning. The data must be valid at every point where a holder could panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,42 +8,36 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 
 use dkvs_commands::transaction::STACK_LEN;
+use dkvs_commands::tree::{AskOwners, PageRequest};
+use dkvs_proto::page::Page;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use crate::failure::Failure;
 use crate::machine;
-
-const LOST: Failure = Failure::fixed("ERR no worker could run the transaction: see the server's log");
+use crate::machine::workers::LOST;
 
 /// The task's handle to the thread. Once it is dropped, the work gets no more answers.
-pub(crate) struct LongWorker<Question, Answer, Output> {
-    events: Receiver<Event<Question, Output>>,
+pub(crate) struct LongWorker<Output> {
+    events: Receiver<Event<Output>>,
     has_event: Arc<Notify>,
-    answers: Sender<Answer>,
+    answers: Sender<Vec<Page>>,
     /// On a simulated machine: when the current slice of the work finishes.
     busy_until: Option<Instant>,
 }
 
 /// Why the work has stopped.
-pub(crate) enum Event<Question, Output> {
-    Asked(Question),
+pub(crate) enum Event<Output> {
+    Asked(PageRequest),
     Done(Output),
 }
-
-/// Sends the task a request, and waits for the answer. `None` if the task is gone.
-pub(crate) type Ask<Question, Answer> = Box<dyn Fn(Question) -> Option<Answer> + Send>;
 
 /// Wakes the task when the thread ends, also by a panic.
 struct WakeOnDrop(Arc<Notify>);
 
-impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static>
-    LongWorker<Question, Answer, Output>
-{
-    pub(crate) fn start(
-        work: impl FnOnce(Ask<Question, Answer>) -> Output + Send + 'static,
-    ) -> Result<Self, Failure> {
+impl<Output: Send + 'static> LongWorker<Output> {
+    pub(crate) fn start(work: impl FnOnce(AskOwners) -> Output + Send + 'static) -> Result<Self, Failure> {
         let (tell, events) = channel();
         let (answers, answered) = channel();
         let has_event = Arc::<Notify>::default();
@@ -72,7 +66,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static>
     }
 
     /// Waits until the work sends a request or ends. It is cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Event<Question, Output>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Event<Output>, Failure> {
         if let Some(machine) = machine::simulated() {
             sleep_until(*self.busy_until.get_or_insert_with(|| Instant::now() + machine.work_time())).await;
             self.busy_until = None;
@@ -87,7 +81,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static>
         }
     }
 
-    pub(crate) fn answer(&self, answer: Answer) {
+    pub(crate) fn answer(&self, answer: Vec<Page>) {
         // If the thread has ended, `next` reports that.
         drop(self.answers.send(answer));
     }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::lock;
-use crate::machine::workers::{THREADS_MAX, Workers};
+use crate::machine::workers::{LOST, THREADS_MAX, Workers};
 
 /// How long the *supervisor*, the task that starts workers and delivers their results, waits for a worker.
 const DELAY_MAX: Duration = Duration::from_millis(1);
@@ -62,9 +62,7 @@ impl WorkQueue {
                 tokio::spawn(self.clone().supervise());
             }
         }
-        result
-            .await
-            .map_err(|_| Failure::fixed("ERR no worker could run the transaction: see the server's log"))
+        result.await.map_err(|_| LOST)
     }
 
     /// Starts workers and delivers their results, until nothing is left to do.

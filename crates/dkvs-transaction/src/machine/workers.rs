@@ -19,6 +19,10 @@ pub const THREADS_MAX: usize = 16;
 /// The fewest worker threads. With only one, each slow script would delay all others.
 const THREADS_MIN: usize = 2;
 
+/// A worker has failed before the work had a result.
+pub(super) const LOST: Failure =
+    Failure::fixed("ERR no worker could run the transaction: see the server's log");
+
 /// The memory limit of a script on a worker. A long step, which has a thread of its own, has another limit.
 pub fn script_bytes_max() -> usize {
     memory::share(Share::Scripts) / thread_count()

@@ -90,8 +90,7 @@ impl Transactions {
         pipeline: Option<u64>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         let (caller, outcome) = oneshot::channel();
-        let has_client =
-            transaction.forwarded.is_none() && !transaction.must_be_known && !transaction.is_purge();
+        let has_client = transaction.forwarded.is_none() && !transaction.must_be_known;
         let queued = QueuedTransaction {
             arrived: has_client.then(Instant::now),
             transaction: Arc::new(transaction),
