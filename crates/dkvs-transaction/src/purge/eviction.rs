@@ -1,10 +1,10 @@
 //! Keeps the bundles that are caches within their size. The [purges](crate::purge), which are transactions of the front
-//! end's own, delete the keys. This file gives them their [goals](EvictionGoal), and renews these in periodic *rounds*:
+//! end's own, delete the keys. This file gives them their [goals](EvictionGoal), and renews these in periodic *polls*:
 //!
 //! | goal | comes from | evicts |
 //! |---|---|---|
 //! | the bundle alone fits the budget, and stays clear of its own limit | the settings | any key with an expiry |
-//! | all caches of an owner fit its budget | that owner, who is asked in each round | only keys that expire before the values of its other caches |
+//! | all caches of an owner fit its budget | that owner, who is asked in each poll | only keys that expire before the values of its other caches |
 //!
 //! A front end that has made a bundle grow pursues the goals itself, so eviction alternates with the writes wherever
 //! they arrive. From a bundle that nobody writes, the front end on duty evicts, and so do those of the owners.
@@ -23,18 +23,18 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::jobs::PurgeBacklog;
 use crate::{Transactions, lock};
 
-/// The pause between two rounds. It matches the pause between an owner's eviction passes.
+/// The pause between two polls. It matches the pause between an owner's eviction passes.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// In a large cluster it may take long to notice that the front end on duty is down. So those of the owners also check,
-/// once in this many rounds.
-const ROUNDS_PER_TAKEOVER: usize = 5;
+/// once in this many polls.
+const POLLS_PER_TAKEOVER: usize = 5;
 
-/// How long a round waits for an owner's goal.
+/// How long a poll waits for an owner's goal.
 const ASKING_MAX: Duration = Duration::from_millis(400);
 
-/// After this time a round begins no further purge, because its goals are stale.
-const ROUND_MAX: Duration = Duration::from_secs(1);
+/// After this time a poll begins no further purge, because its goals are stale.
+const POLL_MAX: Duration = Duration::from_secs(1);
 
 /// After a commit has grown a cache, its front end evicts this many times as much, so that a backlog shrinks.
 const DEBT_FACTOR: usize = 2;
@@ -59,9 +59,9 @@ pub struct BundleLen {
 
 #[derive(Default)]
 struct BundleState {
-    /// The goals of the bundle's owners, as of the last round.
+    /// The goals of the bundle's owners, as of the last poll.
     goals: Vec<EvictionGoal>,
-    /// The size to which this front end has grown the bundle since the last round.
+    /// The size to which this front end has grown the bundle since the last poll.
     grown_len: Option<u64>,
     measured: BundleLen,
 }
@@ -145,23 +145,23 @@ impl Transactions {
 
     async fn keep_evicting(self: &Arc<Self>, db: u8) {
         let name = RegisterName::of_bundle(db);
-        for round in 0.. {
+        for poll in 0.. {
             sleep(PAUSE).await;
             let grown_len = self.bundle_sizes.state(db).grown_len.take();
-            let looks = self.evicts_from(&name) && (grown_len.is_some() || self.has_eviction_duty(db, round));
+            let looks = self.evicts_from(&name) && (grown_len.is_some() || self.has_eviction_duty(db, poll));
             let goals = if looks { self.cluster.eviction_goals(db, ASKING_MAX).await } else { Vec::new() };
             let mut has_more = !goals.is_empty() || grown_len > Some(self.cache_len_max());
             self.bundle_sizes.state(db).goals = goals;
             let began = Instant::now();
-            while has_more && began.elapsed() < ROUND_MAX {
+            while has_more && began.elapsed() < POLL_MAX {
                 has_more = self.purge_behind(&name).await != PurgeBacklog::Nothing;
             }
         }
     }
 
-    /// Whether this front end must check, in this round, a bundle that it has not written.
-    fn has_eviction_duty(&self, db: u8, round: usize) -> bool {
-        self.is_on_duty(db) || round.is_multiple_of(ROUNDS_PER_TAKEOVER) && self.is_at_owner(db)
+    /// Whether this front end must check, in this poll, a bundle that it has not written.
+    fn has_eviction_duty(&self, db: u8, poll: usize) -> bool {
+        self.is_on_duty(db) || poll.is_multiple_of(POLLS_PER_TAKEOVER) && self.is_at_owner(db)
     }
 
     fn is_at_owner(&self, db: u8) -> bool {

@@ -41,7 +41,7 @@ use crate::jobs::{
 use crate::queue::Queue;
 use crate::reply_budget::Charged;
 
-/// The pause between two rounds of the background purge.
+/// The pause between two passes of the background purge.
 const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
 
 /// A checkpoint in the background rests this many times as long as it works, because reads wait for its commits.
