@@ -245,6 +245,10 @@ impl Peers {
             .for_each(|outbox| outbox.queue_probe());
     }
 
+    fn probe_after_change(self: &Arc<Self>, is_up: bool) {
+        probes::after_change(&self.follow_ring(), is_up);
+    }
+
     /// Waits until the other front ends no longer filter out messages for any current subscription, such as the
     /// new ones of `client`.
     pub(crate) async fn announce(self: &Arc<Self>, client: u64) {

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use self::doubt::Trust;
 use super::interest::{Interest, Told};
-use super::{Peers, older, probes};
+use super::{Peers, older};
 use crate::address::Address;
 use crate::lock;
 use crate::pubsub::{Losses, gap_of, post_len};
@@ -318,7 +318,7 @@ impl Outbox {
                 }
             }
             if before.is_up() != (failures == 0) {
-                probes::after_change(&peers.upgrade()?.follow_ring(), failures == 0);
+                peers.upgrade()?.probe_after_change(failures == 0);
                 self.has_news.notify_one();
             }
             if failures == 1 {
