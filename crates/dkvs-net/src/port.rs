@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use socket2::{Domain, Protocol, SockRef, TcpKeepalive, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::lock;
 use crate::socket::{EachDatagram, Socket};
-use crate::udp::watched::Watched;
 
 /// Socket buffer size requested for each direction: enough for a burst of a few thousand datagrams. The kernel caps it.
 const KERNEL_BUFFER_LEN: usize = 4 << 20;
@@ -30,7 +31,9 @@ const KEEPALIVE: TcpKeepalive =
 
 /// A UDP socket and, on a server, a TCP listener with the same address.
 pub struct Port {
-    udp: Watched,
+    /// Registered for read readiness only. Tokio's `UdpSocket` also registers for write readiness, which the kernel
+    /// signals after every datagram sent. That would cost a wakeup per message, and sends never wait here.
+    udp: AsyncFd<std::net::UdpSocket>,
     state: UdpSocketState,
     listener: Option<TcpListener>,
     local_addr: SocketAddr,
@@ -122,7 +125,11 @@ impl Port {
         let state = UdpSocketState::new((&udp).into())?;
         #[cfg(target_os = "linux")]
         discover_path_mtu(&udp, local_addr);
-        let udp = Watched::new(udp)?;
+        #[expect(
+            deprecated,
+            reason = "it is unsound for types that change their descriptor; this one keeps it"
+        )]
+        let udp = AsyncFd::with_interest(udp, Interest::READABLE)?;
         let received = Received {
             buffers: vec![0; BUFFERS * BUFFER_LEN],
             metas: [RecvMeta::default(); BUFFERS],
@@ -148,11 +155,11 @@ impl Port {
     /// Fills the receive buffers with one system call.
     fn fill(&self, Received { buffers, metas, left }: &mut Received) -> io::Result<()> {
         let mut received = 0;
-        let asked = self.udp.try_take(|socket| {
+        let asked = self.udp.try_io(Interest::READABLE, |socket| {
             let mut chunks = buffers.chunks_exact_mut(BUFFER_LEN);
             let mut slices: [IoSliceMut<'_>; BUFFERS] =
                 std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
-            received = self.state.recv(socket, &mut slices, metas)?;
+            received = self.state.recv(socket.into(), &mut slices, metas)?;
             // A short batch means that the socket is drained. `WouldBlock` reports that to Tokio without another system
             // call. Reporting it in a second `try_io` could clear the readiness of a datagram that arrived in between.
             if received < BUFFERS.min(BATCH_SIZE) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
@@ -201,7 +208,6 @@ fn bind_tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
         socket.set_only_v6(false)?;
     }
     // Connections in TIME_WAIT must not block a restart.
-    #[cfg(unix)]
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
@@ -246,13 +252,13 @@ impl Socket for Port {
                 src_ip: local,
             };
             // The send bypasses Tokio, which would not try before it has seen the socket writable.
-            self.state.try_send(self.udp.socket(), &transmit)?;
+            self.state.try_send(self.udp.get_ref().into(), &transmit)?;
         }
         Ok(())
     }
 
     async fn readable(&self) -> io::Result<()> {
-        if lock(&self.received).left.is_empty() { self.udp.readable().await } else { Ok(()) }
+        if lock(&self.received).left.is_empty() { self.udp.readable().await.map(drop) } else { Ok(()) }
     }
 
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()> {

@@ -3,4 +3,3 @@
 pub(crate) mod datagrams;
 pub(crate) mod outbox;
 pub(crate) mod path_mtu;
-pub(crate) mod watched;
