@@ -43,12 +43,6 @@ impl<S: Socket> From<S> for DynSocket {
     }
 }
 
-impl std::fmt::Debug for DynSocket {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "DynSocket({})", self.0.local_addr())
-    }
-}
-
 impl<S: Socket> BoxedSocket for S {
     fn local_addr(&self) -> SocketAddr {
         Socket::local_addr(self)

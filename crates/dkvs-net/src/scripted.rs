@@ -20,7 +20,6 @@ use crate::seal::channels::{Arrival, Channels, Greeted};
 use crate::seal::stream::{self, SealedStream, read_hello};
 
 /// One process that sends and receives at one address.
-#[derive(Debug)]
 pub struct Scripted(Channels);
 
 /// A datagram, as a scripted peer understands it.

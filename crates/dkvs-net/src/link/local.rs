@@ -18,14 +18,12 @@ use crate::seal::channels::Sender;
 pub struct LocalServer(pub(crate) mpsc::UnboundedSender<LocalCaller>);
 
 /// The server's end of a local link.
-#[derive(Debug)]
 pub(crate) struct LocalCaller {
     pub(crate) sender: Sender,
     pub(crate) requests: mpsc::UnboundedReceiver<Vec<LocalRequest>>,
     pub(crate) replies: mpsc::UnboundedSender<Vec<Reply>>,
 }
 
-#[derive(Debug)]
 pub(crate) struct LocalRequest {
     pub(crate) id: u64,
     /// When the request's lease ends. Both sides have the same clock.
@@ -36,14 +34,12 @@ pub(crate) struct LocalRequest {
 }
 
 /// An answer on its way back, or a notice such as `Working` or `Overloaded`.
-#[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) id: u64,
     pub(crate) is_busy: bool,
     pub(crate) said: Said,
 }
 
-#[derive(Debug)]
 pub(crate) enum Said {
     Answer(Box<Answer>),
     /// A notice, or an answer that was kept for retransmissions.

@@ -15,7 +15,6 @@ pub(crate) const SHARE_LEN: usize = 96 << 10;
 /// Bytes added to each message's length, for its frame header and that of a `Busy` frame before it.
 pub(crate) const OVERHEAD_LEN: usize = 64;
 
-#[derive(Debug)]
 pub(crate) struct SendQueue<T> {
     /// Medium and long messages, each with its length.
     queues: [VecDeque<(usize, T)>; 2],

@@ -53,7 +53,6 @@ thread_local! {
     static SPARE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
-#[derive(Debug)]
 pub(crate) struct Wire<T> {
     stream: T,
     keys: ChannelKeys,

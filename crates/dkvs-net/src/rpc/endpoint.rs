@@ -32,12 +32,6 @@ pub struct Endpoint {
     _open: Arc<Open>,
 }
 
-impl std::fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Endpoint({})", self.local_addr())
-    }
-}
-
 /// Closes the port when the last endpoint is dropped.
 struct Open(Arc<Shared>);
 

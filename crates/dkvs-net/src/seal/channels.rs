@@ -96,7 +96,6 @@ pub(crate) struct ChannelInfo {
 }
 
 /// A hello of ours that waits for its answer.
-#[derive(Debug)]
 struct PendingHello {
     credential: Credential,
     hello: Hello,
@@ -105,7 +104,6 @@ struct PendingHello {
 }
 
 /// An answered hello, cached so that a retransmission gets the same answer without another key exchange.
-#[derive(Debug)]
 struct Answered {
     from: SocketAddr,
     index: u32,
@@ -114,7 +112,6 @@ struct Answered {
 }
 
 /// An answered hello on a TCP connection.
-#[derive(Debug)]
 pub(crate) struct Greeted {
     pub(crate) answer: Vec<u8>,
     pub(crate) sender: Sender,
@@ -125,7 +122,6 @@ pub(crate) struct Greeted {
 }
 
 /// Rate-limits handshakes, to bound their CPU time.
-#[derive(Debug)]
 struct HandshakeRate {
     second: Instant,
     in_second: u32,
@@ -162,7 +158,6 @@ impl HandshakeRate {
     }
 }
 
-#[derive(Debug)]
 pub(crate) struct Channels {
     keys: Keys,
     key_changes: Changes,

@@ -33,7 +33,6 @@ impl Sender {
 }
 
 /// *Seals*, or encrypts and authenticates, the datagrams to one address.
-#[derive(Debug)]
 pub(crate) struct Sealer {
     key: Arc<SealKey>,
     receiver: u32,
@@ -61,7 +60,6 @@ impl Sealer {
 }
 
 /// One direction of a channel: from a peer to this port.
-#[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) from: SocketAddr,
     /// The credential of the side that began the handshake.
@@ -75,7 +73,6 @@ pub(super) struct Incoming {
 }
 
 /// One direction of a channel: from this port to a peer.
-#[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) credential: Arc<Credential>,
     pub(super) key: Arc<SealKey>,

@@ -86,14 +86,12 @@ impl Introduction {
     }
 }
 
-#[derive(Debug)]
 pub(crate) struct ChannelKeys {
     pub(crate) seal: SealKey,
     pub(crate) open: SealKey,
 }
 
 /// A hello that waits for its answer.
-#[derive(Debug)]
 pub(crate) struct Hello {
     noise: HandshakeState,
     datagram: Vec<u8>,
@@ -163,7 +161,6 @@ impl<'a> Claim<'a> {
 }
 
 /// An authenticated hello.
-#[derive(Debug)]
 pub(crate) struct TrustedHello {
     noise: HandshakeState,
     pub(crate) peer: Introduction,

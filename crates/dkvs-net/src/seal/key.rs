@@ -1,7 +1,5 @@
 //! Sealing: authenticated encryption (AEAD).
 
-use std::fmt;
-
 use dkvs_auth::KEY_LEN;
 use dkvs_proto::datagram::TAG_LEN;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -10,12 +8,6 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 ///
 /// Never seal twice with one counter: nonce reuse lets an eavesdropper forge messages.
 pub(crate) struct SealKey(LessSafeKey);
-
-impl fmt::Debug for SealKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SealKey")
-    }
-}
 
 impl SealKey {
     pub(crate) fn new(key: &[u8; KEY_LEN]) -> Self {

@@ -26,7 +26,6 @@ const LENGTH_LEN: usize = 2;
 /// The longest plaintext in a chunk. The length prefix counts the tag too.
 const TEXT_LEN_MAX: usize = u16::MAX as usize - TAG_LEN;
 
-#[derive(Debug)]
 pub(crate) struct SealedStream<T> {
     /// The session of the process at the other end.
     pub(crate) session: u64,
@@ -38,7 +37,7 @@ pub(crate) struct SealedStream<T> {
 }
 
 /// The chunk that is being read.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Incoming {
     /// Length, ciphertext and tag, as far as received.
     chunk: Vec<u8>,
@@ -49,7 +48,7 @@ struct Incoming {
 }
 
 /// The chunk that is being written.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Outgoing {
     /// Length and plaintext; after sealing, length, ciphertext and tag.
     chunk: Vec<u8>,

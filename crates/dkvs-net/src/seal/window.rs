@@ -10,7 +10,6 @@
 /// A datagram that is overtaken by this many others is dropped.
 const WINDOW_LEN: u64 = 2_048;
 
-#[derive(Debug)]
 pub(crate) struct Window {
     /// One more than the highest counter accepted.
     next: u64,

@@ -21,7 +21,6 @@ use crate::seal::channels::{Arrival, Channels, Junk, Sealer, Sender};
 use crate::udp::outbox::{DatagramBatch, Outbox};
 
 /// A port's UDP state: channels, calls in flight, and the messages to send at the end of the tick.
-#[derive(Debug)]
 pub(crate) struct Datagrams {
     pub(crate) channels: Channels,
     pub(crate) peers: Peers,
@@ -35,7 +34,6 @@ pub(crate) struct Datagrams {
 }
 
 /// The requests of one datagram.
-#[derive(Debug)]
 pub(crate) struct Requests<'a> {
     pub(crate) from: SocketAddr,
     pub(crate) sender: Sender,

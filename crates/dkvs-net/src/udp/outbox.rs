@@ -46,7 +46,6 @@ pub(crate) enum Pushed {
 }
 
 /// The datagrams to one destination. They are sealed when sent.
-#[derive(Debug)]
 pub(crate) struct DatagramBatch {
     bytes: Vec<u8>,
     /// Where the last datagram begins.
@@ -92,7 +91,6 @@ impl DatagramBatch {
 }
 
 /// The messages of one tick.
-#[derive(Debug)]
 pub(crate) struct Outbox {
     batches: BTreeMap<SocketAddr, DatagramBatch>,
     /// Servers that get a handshake's hello before anything else is sent.

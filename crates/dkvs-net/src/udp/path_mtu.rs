@@ -17,7 +17,6 @@ use rustix::io::Errno;
 /// datagram before its length is lowered again.
 const HOSTS_MAX: usize = 16_384;
 
-#[derive(Debug)]
 pub(crate) struct PathMtus {
     configured: usize,
     lowered: BTreeMap<IpAddr, usize>,

@@ -39,17 +39,11 @@ pub(crate) enum Lane {
     Announced,
 }
 
-/// An answer or a notice that ends a call.
-#[derive(Debug)]
-pub(crate) enum Heard {
-    Answer(Said),
+pub(crate) enum End {
+    Answered(Said),
+    /// The server asks for a TCP connection.
     UseStream,
     Overloaded,
-}
-
-#[derive(Debug)]
-pub(crate) enum End {
-    Heard(Heard),
     /// The server has restarted, and the request had gone to its previous process.
     Restarted,
     /// The link that carried the request, or was to carry it, is closed.
@@ -64,7 +58,6 @@ pub(crate) enum End {
     Closed,
 }
 
-#[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) end: End,
     pub(crate) lane: Lane,
@@ -74,7 +67,6 @@ pub(crate) struct Ended {
     pub(crate) deadline: Instant,
 }
 
-#[derive(Debug)]
 pub(crate) struct Call {
     pub(super) kind: Kind,
     pub(super) lane: Lane,
@@ -124,7 +116,6 @@ pub(crate) struct Call {
     pub(super) state: CallState,
 }
 
-#[derive(Debug)]
 pub(super) enum CallState {
     Waiting(Option<Waker>),
     Ended(End),
@@ -253,7 +244,7 @@ impl Call {
             return self.end(End::LinkBroken, woken);
         }
         let is_about_request = is_by_link || self.lane != Lane::Link;
-        let heard = match &said {
+        let end = match &said {
             Said::Encoded(Kind::Busy, _) => return self.is_busy = true,
             // The request has not started, so it counts as unsent. The timer queues it on the link again.
             Said::Encoded(Kind::Expired, _) if is_by_link && self.lane == Lane::Link => {
@@ -263,11 +254,11 @@ impl Call {
             }
             Said::Encoded(Kind::Expired | Kind::Working, _) => return,
             Said::Encoded(Kind::UseStream | Kind::Overloaded, _) if !is_about_request => return,
-            Said::Encoded(Kind::UseStream, _) => Heard::UseStream,
-            Said::Encoded(Kind::Overloaded, _) => Heard::Overloaded,
-            Said::Encoded(..) | Said::Answer(_) => Heard::Answer(said),
+            Said::Encoded(Kind::UseStream, _) => End::UseStream,
+            Said::Encoded(Kind::Overloaded, _) => End::Overloaded,
+            Said::Encoded(..) | Said::Answer(_) => End::Answered(said),
         };
-        self.end(End::Heard(heard), woken);
+        self.end(end, woken);
     }
 
     /// Handles the end of the link. A put that was sent on it keeps waiting until the server shows a sign of life.

@@ -26,7 +26,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-use super::call::{Call, CallState, End, Ended, Heard, Lane, Woken};
+use super::call::{Call, CallState, End, Ended, Lane, Woken};
 use super::distance::{Bound, Distance};
 use super::lateness::Lateness;
 use super::peer::Peer;
@@ -52,7 +52,6 @@ const SILENT_HALF_TRIPS: u32 = 5;
 /// A timer that fires later than this indicates that the process has stalled.
 const LATE_MAX: Duration = Duration::from_millis(100);
 
-#[derive(Debug)]
 pub(crate) struct Peers {
     pub(super) peers: BTreeMap<SocketAddr, Peer>,
     next_id: u64,
@@ -242,7 +241,7 @@ impl Peers {
         match std::mem::replace(&mut call.state, CallState::Over) {
             CallState::Ended(end) => {
                 let Call { lane, times_sent, is_busy, deadline, .. } = **call;
-                if let End::Heard(Heard::Answer(..)) = end {
+                if let End::Answered(_) = end {
                     occupied.remove();
                     self.in_flight -= 1;
                     self.calls_gauge.set(self.in_flight);

@@ -19,13 +19,12 @@ pub(super) const LATENESS_INTERVAL: Duration = Duration::from_millis(2);
 const CHECKS_STAY: Duration = Duration::from_secs(1);
 
 /// Recent calls whose callers could ask another server.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Lateness {
     calls: Vec<TimedCall>,
     last_added: Option<Instant>,
 }
 
-#[derive(Debug)]
 struct TimedCall {
     late_at: Instant,
     to: SocketAddr,

@@ -23,7 +23,7 @@ use crate::seal::channels::ChannelInfo;
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// The link to one server, if there is one.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct LinkState {
     pub(super) link: Option<Link>,
     /// The time from which a *long* call, one that does not fit a datagram, may open a link. The first long call only
@@ -31,7 +31,6 @@ pub(super) struct LinkState {
     opens_from: Option<Instant>,
 }
 
-#[derive(Debug)]
 pub(super) struct Link {
     /// Distinguishes this link from earlier links to the server, whose tasks may still run.
     pub(super) number: u64,

@@ -41,7 +41,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 pub use self::call::STALL_GRACE;
-use self::call::{End, Ended, Heard, Lane};
+use self::call::{End, Ended, Lane};
 pub use self::error::CallError;
 pub use self::options::{CallOptions, Extension};
 use self::tcp::OnStream;
@@ -65,7 +65,7 @@ pub struct Answered {
 }
 
 /// The transmissions of one request so far. They decide what an error can promise about its effects.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Copies {
     /// The number of transmissions by UDP, or on a link that has not broken.
     whole: u32,
@@ -184,7 +184,7 @@ impl Shared {
 }
 
 /// A request and its options.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Question {
     kind: Kind,
     body: Body,
@@ -204,7 +204,7 @@ struct Question {
 }
 
 /// The body of a request.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 enum Body {
     Encoded(Bytes),
     /// A request that is not encoded yet, so that a long value is copied once, into a link's buffer, or never on a
@@ -300,12 +300,6 @@ impl Calling {
     }
 }
 
-impl std::fmt::Debug for Calling {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Calling({:?})", self.question.kind)
-    }
-}
-
 impl Future for Calling {
     type Output = Result<Answered, CallError>;
 
@@ -332,7 +326,7 @@ impl Stage {
             return if has_begun { Poll::Pending } else { Poll::Ready(Err(CallError::Full)) };
         }
         let ended = ready!(Pin::new(&mut *call).poll(cx));
-        if let End::Heard(Heard::Answer(said)) = ended.end {
+        if let End::Answered(said) = ended.end {
             let answered = |answer| Answered { answer, maybe_done_before: false, is_busy: ended.is_busy };
             return Poll::Ready(answer_in(said).map(answered));
         }
@@ -359,7 +353,7 @@ impl Future for InFlight {
         let id = self.id.expect("a call is awaited after it has begun");
         let ended = ready!(self.shared.with(|Datagrams { peers, .. }| peers.poll(self.to, id, cx)));
         // `Peers::poll` has removed an answered call, so there is nothing left to forget.
-        if let End::Heard(Heard::Answer(..)) = ended.end {
+        if let End::Answered(_) = ended.end {
             self.id = None;
         }
         Poll::Ready(ended)
@@ -408,9 +402,9 @@ impl InFlight {
                 (Lane::Datagram | Lane::Link, _) => copies.whole += times_sent,
             }
             let needs_stream = match end {
-                End::Heard(Heard::Answer(said)) => return Ok(copies.answered(answer_in(said)?)),
-                End::Heard(Heard::Overloaded) => return Err(copies.refused()),
-                End::Heard(Heard::UseStream) => {
+                End::Answered(said) => return Ok(copies.answered(answer_in(said)?)),
+                End::Overloaded => return Err(copies.refused()),
+                End::UseStream => {
                     self.shared.want_link(self.to);
                     if question.options.is_short_only && was_sent {
                         return Err(CallError::LongAnswer);

@@ -25,7 +25,7 @@ const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
 /// A server counts as busy for this long after its last `Busy`.
 const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Peer {
     /// The random id of the server process that got the requests; 0 before the first handshake.
     pub(super) session: u64,

@@ -59,13 +59,6 @@ struct RequestFrame<'a> {
     body: &'a Body,
 }
 
-/// The outcome of one request on one connection.
-enum Exchanged {
-    Answered(Kind, Bytes),
-    Expired,
-    Overloaded,
-}
-
 impl InFlight {
     /// Runs the exchange in a task on the port's runtime.
     pub(super) async fn ask_by_stream(
@@ -200,17 +193,17 @@ impl Shared {
                 Err(error) => Err(error),
             };
             match exchanged {
-                Ok((stream, exchanged)) => {
+                Ok((stream, (kind, body))) => {
                     if !stream.is_worn(self.config.stream_key_limits) {
                         self.idle_streams.keep(to, stream);
                     }
-                    return match exchanged {
-                        Exchanged::Answered(kind, body) => {
-                            Ok(OnStream::Answered(copies.answered(read_answer(kind, &body)?)))
-                        }
-                        Exchanged::Expired => Ok(OnStream::Expired),
-                        Exchanged::Overloaded => Err(copies.refused()),
-                    };
+                    if kind == Kind::Expired {
+                        return Ok(OnStream::Expired);
+                    }
+                    if kind == Kind::Overloaded {
+                        return Err(copies.refused());
+                    }
+                    return Ok(OnStream::Answered(copies.answered(read_answer(kind, &body)?)));
                 }
                 // A retry could reach a restarted server, which would execute the request again. `passed_on` forbids
                 // that.
@@ -251,7 +244,7 @@ impl Shared {
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Sends one request and reads its answer. An error means that the connection is unusable.
+    /// Sends one request and reads the reply that ends it. An error means that the connection is unusable.
     async fn exchange(
         &self,
         to: SocketAddr,
@@ -260,7 +253,7 @@ impl Shared {
         frame: &RequestFrame<'_>,
         copies: &mut Copies,
         was_sent: &AtomicBool,
-    ) -> io::Result<Exchanged> {
+    ) -> io::Result<(Kind, Bytes)> {
         loop {
             let (expires, oldest) = self.with(|Datagrams { peers, .. }| {
                 (peers.expires(to, frame.id, channel.clock, Instant::now()), peers.oldest(to))
@@ -279,20 +272,10 @@ impl Shared {
                 return Err(malformed("an answer to another request"));
             }
             copies.unanswered_on_stream = before;
-            match header.kind {
-                Kind::Working => sleep(WORKING_PAUSE).await,
-                Kind::Overloaded => return Ok(Exchanged::Overloaded),
-                Kind::Expired => return Ok(Exchanged::Expired),
-                Kind::ClientAnswer
-                | Kind::ReplicaAnswer
-                | Kind::AdminAnswer
-                | Kind::ClientRequest
-                | Kind::ReplicaRequest
-                | Kind::AdminRequest
-                | Kind::LinkedRequest
-                | Kind::Busy
-                | Kind::UseStream => return Ok(Exchanged::Answered(header.kind, body)),
+            if header.kind != Kind::Working {
+                return Ok((header.kind, body));
             }
+            sleep(WORKING_PAUSE).await;
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Links(RefCell<BTreeMap<u64, Rc<Inbound>>>);
 
 pub(super) struct Inbound {
     pub(super) sender: Sender,
-    is_local: bool,
+    pub(super) is_local: bool,
     pub(super) queue: RefCell<SendQueue<(Reply, Option<Permit>)>>,
     /// The ids of requests that came in datagrams, and whose long answers were queued here. Their retransmissions only
     /// get the reply `Working`.
@@ -68,10 +68,6 @@ impl Inbound {
     pub(super) fn new(sender: Sender, is_local: bool) -> Rc<Self> {
         let (queue, answered, in_progress, is_sending, is_closed, task) = Default::default();
         Rc::new(Self { sender, is_local, queue, answered, in_progress, is_sending, is_closed, task })
-    }
-
-    pub(super) fn is_local(&self) -> bool {
-        self.is_local
     }
 
     pub(super) fn is_closed(&self) -> bool {

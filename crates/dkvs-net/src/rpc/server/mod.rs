@@ -28,7 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_auth::{DatabaseLimit, Role};
 use dkvs_metrics::{Budget, Level};
-use dkvs_proto::frame::{ACCEPTS_LINKS, Frame, IS_EXECUTING, Kind};
+use dkvs_proto::frame::{Frame, IS_EXECUTING, Kind};
 use dkvs_proto::message::{Answer, Request};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -36,7 +36,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use self::inbound::Links;
-use self::responder::{Answering, Caller};
+use self::responder::Caller;
 pub use self::responder::{Reach, Responder};
 use self::sessions::{Admission, RequestName, Sessions};
 use crate::admission::AdmissionQueue;
@@ -85,7 +85,6 @@ pub trait Service: 'static {
 }
 
 /// The limits for requests of one kind: those of clients, or those of servers.
-#[derive(Debug)]
 struct Budgets {
     requests: Budget,
     /// Bytes of requests and answers that travel by TCP.
@@ -139,12 +138,6 @@ struct Serving {
 impl<V> Clone for Server<V> {
     fn clone(&self) -> Self {
         Self { endpoint: self.endpoint.clone(), service: self.service.clone(), serving: self.serving.clone() }
-    }
-}
-
-impl<V> std::fmt::Debug for Server<V> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Server({})", self.endpoint.local_addr())
     }
 }
 
@@ -306,7 +299,7 @@ impl Serving {
         } else if self.is_closing.get() || self.budgets(frame.kind).stream_bytes.is_used_up() {
             self.overloaded(frame.id, caller);
         } else {
-            self.notice(frame.id, Kind::UseStream, Bytes::from_static(ACCEPTS_LINKS), caller);
+            self.use_stream(frame.id, caller);
         }
     }
 
@@ -397,7 +390,7 @@ impl Serving {
             return self.overloaded(id, caller);
         };
         self.begun();
-        let server: Rc<dyn Answering> = self.clone();
+        let server = self.clone();
         let reply =
             Responder { server, caller: Some(caller), session, id, is_tracked, is_at_most_once, permit };
         let arrived = Arrived { from, role, limit, request, lease };

@@ -29,7 +29,7 @@ const BUSY_STREAMS: usize = 64;
 
 /// The right to answer one request, once.
 pub struct Responder {
-    pub(super) server: Rc<dyn Answering>,
+    pub(super) server: Rc<Serving>,
     pub(super) caller: Option<Caller>,
     pub(super) session: u64,
     pub(super) id: u64,
@@ -57,17 +57,6 @@ pub(super) enum Caller {
     Datagram(SocketAddr, Option<Rc<Inbound>>),
     Link(OnLink),
     Stream(oneshot::Sender<(Kind, Bytes)>),
-}
-
-/// The part of a server that a [`Responder`] uses.
-pub(super) trait Answering {
-    fn answer(&self, id: u64, answer: Cow<'_, Answer>, caller: Caller);
-    /// Sends a notice, or an encoded answer.
-    fn notice(&self, id: u64, kind: Kind, body: Bytes, caller: Caller);
-    /// Ends a request. Without an answer to remember, a retransmission is executed again.
-    fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>);
-    fn served(&self);
-    fn may_repeat(&self, session: u64) -> bool;
 }
 
 impl std::fmt::Debug for Responder {
@@ -156,7 +145,7 @@ impl Drop for Responder {
 
 impl Caller {
     pub(super) fn is_local(&self) -> bool {
-        matches!(self, Self::Link(on) if on.link.is_local())
+        matches!(self, Self::Link(on) if on.link.is_local)
     }
 
     /// Charges a link's request to the budget until it is answered. Returns whether it fits.
@@ -213,7 +202,7 @@ impl Serving {
         }
     }
 
-    fn use_stream(&self, id: u64, caller: Caller) {
+    pub(super) fn use_stream(&self, id: u64, caller: Caller) {
         self.notice(id, Kind::UseStream, Bytes::from_static(ACCEPTS_LINKS), caller);
     }
 
@@ -238,9 +227,7 @@ impl Serving {
             }
         }
     }
-}
 
-impl Answering for Serving {
     fn answer(&self, id: u64, answer: Cow<'_, Answer>, caller: Caller) {
         match caller {
             Caller::Datagram(to, link) => {
@@ -250,7 +237,7 @@ impl Answering for Serving {
             }
             Caller::Link(on) => {
                 // Within the process an answer is never encoded, so its length does not matter.
-                let is_free = on.link.is_local() && !on.is_short_only;
+                let is_free = on.link.is_local && !on.is_short_only;
                 let len = if is_free { 0 } else { answer.encoded_len() };
                 if len > if on.is_short_only { COPIES_LEN_MAX } else { LINK_BODY_LEN_MAX } {
                     return self.use_stream(id, Caller::Link(on));
@@ -275,7 +262,8 @@ impl Answering for Serving {
         }
     }
 
-    fn notice(&self, id: u64, kind: Kind, body: Bytes, caller: Caller) {
+    /// Sends a notice, or an encoded answer.
+    pub(super) fn notice(&self, id: u64, kind: Kind, body: Bytes, caller: Caller) {
         match caller {
             Caller::Datagram(to, _) => {
                 let write = |into: &mut Vec<u8>, _| {
@@ -293,15 +281,16 @@ impl Answering for Serving {
         }
     }
 
-    fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>) {
+    /// Ends a request. Without an answer to remember, a retransmission is executed again.
+    pub(super) fn ended(&self, session: u64, id: u64, answer: Option<(Kind, Bytes)>) {
         self.sessions.borrow_mut().ended(session, id, answer);
     }
 
-    fn may_repeat(&self, session: u64) -> bool {
+    pub(super) fn may_repeat(&self, session: u64) -> bool {
         self.sessions.borrow().may_repeat(session)
     }
 
-    fn served(&self) {
+    pub(super) fn served(&self) {
         let open = self.open.get() - 1;
         self.open.set(open);
         if open == 0 && self.is_closing.get() {

@@ -48,7 +48,6 @@ pub(crate) enum Admission {
 }
 
 /// One caller's puts.
-#[derive(Debug)]
 struct Session {
     machine: IpAddr,
     oldest: u64,
@@ -57,13 +56,11 @@ struct Session {
     last_seen: Instant,
 }
 
-#[derive(Debug)]
 struct Underway {
     lease: Lease,
     is_at_most_once: bool,
 }
 
-#[derive(Debug)]
 pub(crate) struct Sessions {
     /// The requests in progress, by session and id. The request budgets bound their number.
     underway: BTreeMap<(u64, u64), Underway>,

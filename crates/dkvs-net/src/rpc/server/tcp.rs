@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::responder::{Answering, Caller};
+use super::responder::Caller;
 use super::{Service, Serving};
 use crate::counters::Counters;
 use crate::dyn_socket::DynStream;

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -19,32 +18,28 @@ impl Endpoint {
     ///
     /// Only the first call of this method has an effect.
     pub fn link_locally(&self, servers: Vec<(SocketAddr, LocalServer)>) {
-        self.shared.link_locally(servers);
-    }
-}
-
-impl Shared {
-    fn link_locally(self: &Arc<Self>, servers: Vec<(SocketAddr, LocalServer)>) {
-        if self.local.set(servers.iter().map(|(to, _)| *to).collect()).is_err() {
+        if self.shared.local.set(servers.iter().map(|(to, _)| *to).collect()).is_err() {
             return;
         }
         for (to, LocalServer(server)) in servers {
             let (requests, their_requests) = unbounded_channel();
             let (their_replies, mut replies) = unbounded_channel();
-            let (id, sender) = self.with(|Datagrams { peers, channels, .. }| {
+            let (id, sender) = self.shared.with(|Datagrams { peers, channels, .. }| {
                 (peers.peers.entry(to).or_default().link.begin(to, None), channels.me())
             });
             // If the server has ended, the task finds both channels closed.
             let _ = server.send(LocalCaller { sender, requests: their_requests, replies: their_replies });
-            let shared = self.clone();
-            self.runtime.spawn(async move {
+            let shared = self.shared.clone();
+            self.shared.runtime.spawn(async move {
                 let running = poll_fn(|cx| shared.poll_local(id, &requests, &mut replies, cx));
                 shared.closed.run_until_cancelled(running).await;
                 shared.with(|Datagrams { peers, .. }| peers.link_ended(id));
             });
         }
     }
+}
 
+impl Shared {
     /// Passes requests and replies along. Ready when the link has ended.
     fn poll_local(
         &self,

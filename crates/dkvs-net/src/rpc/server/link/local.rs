@@ -28,7 +28,7 @@ pub(in crate::rpc::server) async fn accept<V: Service>(
 
 async fn serve<V: Service>(caller: LocalCaller, serving: Rc<Serving>, service: Rc<V>) {
     let LocalCaller { sender, mut requests, replies } = caller;
-    let served = Served::new(sender, true, &serving.links, &*serving);
+    let served = Served::new(sender, true, &serving);
     let from = serving.shared.socket.local_addr();
     poll_fn(|cx| {
         loop {

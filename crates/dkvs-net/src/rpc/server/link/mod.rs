@@ -9,21 +9,20 @@ pub(super) mod tcp;
 use std::rc::Rc;
 use std::task::Context;
 
-use super::inbound::{Inbound, Links, OnLink};
-use super::responder::Answering;
+use super::Serving;
+use super::inbound::{Inbound, OnLink};
 use crate::link::local::Reply;
 use crate::seal::channels::Sender;
 
 /// A guard that keeps a link open while its task runs, and closes it on drop.
 struct Served<'a> {
     link: Rc<Inbound>,
-    links: &'a Links,
-    server: &'a dyn Answering,
+    serving: &'a Serving,
 }
 
 impl<'a> Served<'a> {
-    fn new(sender: Sender, is_local: bool, links: &'a Links, server: &'a dyn Answering) -> Self {
-        Self { link: Inbound::new(sender, is_local), links, server }
+    fn new(sender: Sender, is_local: bool, serving: &'a Serving) -> Self {
+        Self { link: Inbound::new(sender, is_local), serving }
     }
 
     /// The replies for the next *record*, a batch that is sent together. If there are none, the task is woken when a
@@ -40,14 +39,14 @@ impl<'a> Served<'a> {
 
     fn all_sent(&self) {
         if self.link.is_sending.take() {
-            self.server.served();
+            self.serving.served();
         }
     }
 }
 
 impl Drop for Served<'_> {
     fn drop(&mut self) {
-        self.links.close(&self.link);
+        self.serving.links.close(&self.link);
         self.all_sent();
     }
 }

@@ -53,7 +53,7 @@ impl Serving {
         from: SocketAddr,
         service: &Rc<V>,
     ) -> io::Result<()> {
-        let served = Served::new(sender, false, &self.links, &**self);
+        let served = Served::new(sender, false, self);
         let mut task = ServerLinkTask {
             serving: self,
             service,
