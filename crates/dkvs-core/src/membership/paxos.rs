@@ -56,31 +56,25 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// An acceptor's state in one Paxos instance. By default the value is the next view.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Votes<V = View> {
+/// An acceptor's state in the Paxos instance that decides the next view.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Votes {
     /// The highest ballot promised.
     pub promised: Ballot,
     /// The accepted value, with its ballot.
-    pub accepted: Option<(Ballot, V)>,
-}
-
-impl<V> Default for Votes<V> {
-    fn default() -> Self {
-        Self { promised: Ballot::default(), accepted: None }
-    }
+    pub accepted: Option<(Ballot, View)>,
 }
 
 /// The acceptor has promised this higher ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLate(pub Ballot);
 
-impl<V> Votes<V> {
+impl Votes {
     /// Promises to reject lower ballots. Returns the value accepted so far.
     ///
     /// # Errors
     /// When a higher ballot was promised.
-    pub fn promise(&mut self, ballot: Ballot) -> Result<Option<&(Ballot, V)>, TooLate> {
+    pub fn promise(&mut self, ballot: Ballot) -> Result<Option<&(Ballot, View)>, TooLate> {
         self.promised.raise(ballot)?;
         Ok(self.accepted.as_ref())
     }
@@ -89,7 +83,7 @@ impl<V> Votes<V> {
     ///
     /// # Errors
     /// When a higher ballot was promised.
-    pub fn accept(&mut self, ballot: Ballot, value: V) -> Result<(), TooLate> {
+    pub fn accept(&mut self, ballot: Ballot, value: View) -> Result<(), TooLate> {
         self.promise(ballot)?;
         self.accepted = Some((ballot, value));
         Ok(())
@@ -99,7 +93,7 @@ impl<V> Votes<V> {
 /// The value to propose once a majority has promised: the accepted value with the highest ballot, or `own` if there is
 /// none.
 #[must_use]
-pub fn chosen<B: Ord + Copy, V>(promises: impl IntoIterator<Item = Option<(B, V)>>, own: V) -> V {
+pub fn chosen(promises: impl IntoIterator<Item = Option<(Ballot, View)>>, own: View) -> View {
     let latest = promises.into_iter().flatten().max_by_key(|(ballot, _)| *ballot);
     latest.map_or(own, |(_, value)| value)
 }

@@ -352,8 +352,7 @@ impl View {
         if left.is_empty() {
             return Err(ChangeError::AllLost);
         }
-        let lost: BTreeSet<ServerName> =
-            lost.iter().filter(|name| self.old.servers.position(name).is_some()).cloned().collect();
+        let lost: BTreeSet<ServerName> = lost.iter().filter(|name| self.old.has(name)).cloned().collect();
         if is_enough(left.len(), servers, self.lost.len()) {
             return Err(ChangeError::Enough { left: left.len(), servers });
         }

@@ -167,10 +167,7 @@ pub fn hint_receivers(ring: &Ring, server: Option<ServerIndex>, key: &[u8]) -> V
         return vec![server];
     }
     let at = Partition::of_key(key);
-    let owns = |server| {
-        let mut layouts = ring.layouts().iter();
-        layouts.all(|layout| layout.owners(at, layout.copies()).any(|owner| owner == server))
-    };
+    let owns = |server| ring.layouts().iter().all(|layout| layout.is_owner(server, at));
     match server {
         Some(server) if owns(server) => vec![server],
         Some(server) if ring.stays(server) => {
