@@ -33,6 +33,9 @@ pub const ACCEPTS_LINKS: &[u8] = &[1];
 /// [`ACCEPTS_LINKS`].
 pub const IS_EXECUTING: &[u8] = &[1, 1];
 
+/// The top bit of a [`Kind`].
+const ANSWER_BIT: u8 = 0x80;
+
 /// The kind of a message. Answers have the top bit set. *Notices*, which the transport itself sends, have the top two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -69,23 +72,19 @@ impl Kind {
     pub const PADDING: u8 = 0;
 
     fn from_byte(byte: u8) -> Option<Self> {
-        use Kind::{
-            AdminAnswer, AdminRequest, Busy, ClientAnswer, ClientRequest, Expired, LinkedRequest, Overloaded,
-            ReplicaAnswer, ReplicaRequest, UseStream, Working,
-        };
         [
-            ClientRequest,
-            ReplicaRequest,
-            AdminRequest,
-            LinkedRequest,
-            ClientAnswer,
-            ReplicaAnswer,
-            AdminAnswer,
-            Expired,
-            Working,
-            UseStream,
-            Overloaded,
-            Busy,
+            Self::ClientRequest,
+            Self::ReplicaRequest,
+            Self::AdminRequest,
+            Self::LinkedRequest,
+            Self::ClientAnswer,
+            Self::ReplicaAnswer,
+            Self::AdminAnswer,
+            Self::Expired,
+            Self::Working,
+            Self::UseStream,
+            Self::Overloaded,
+            Self::Busy,
         ]
         .into_iter()
         .find(|&kind| kind as u8 == byte)
@@ -94,17 +93,7 @@ impl Kind {
     /// Whether this is a request, rather than an answer or a notice.
     #[must_use]
     pub fn is_request(self) -> bool {
-        match self {
-            Self::ClientRequest | Self::ReplicaRequest | Self::AdminRequest | Self::LinkedRequest => true,
-            Self::ClientAnswer
-            | Self::ReplicaAnswer
-            | Self::AdminAnswer
-            | Self::Expired
-            | Self::Working
-            | Self::UseStream
-            | Self::Overloaded
-            | Self::Busy => false,
-        }
+        (self as u8) & ANSWER_BIT == 0
     }
 }
 
@@ -171,9 +160,7 @@ pub fn write_head_of(kind: Kind, id: u64, expires: u64, body_len: usize, into: &
 
 /// Appends the head of an answer whose body follows. [`end_frame`] fills in the length.
 pub fn write_head(kind: Kind, id: u64, into: &mut Vec<u8>) {
-    into.push(kind as u8);
-    into.extend_from_slice(&id.to_be_bytes());
-    into.extend_from_slice(&[0; 4]);
+    write_head_of(kind, id, 0, 0, into);
 }
 
 /// Fills in the length of an answer's body, which has been written after its head.
