@@ -28,7 +28,6 @@ use futures::future::{Either, ready};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use smallvec::SmallVec;
-use tokio::time::Instant;
 
 use crate::absence::Absences;
 use crate::driver::config::{ClientConfig, TIMEOUT_DEFAULT};
@@ -58,7 +57,7 @@ pub(crate) const SILENCE_SHARE: u32 = 4;
 /// The connection of one client to its cluster. Clones share everything but their scope and the keys that they accept.
 #[derive(Clone)]
 pub struct Driver {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
     scope: Option<Scope>,
     /// Whether a key may be the *name* of an item: its partition key and sort key, encoded as one key.
     takes_item_names: bool,
@@ -72,11 +71,12 @@ impl std::fmt::Debug for Driver {
     }
 }
 
-struct Inner {
+/// The state that all clones share.
+pub(crate) struct Inner {
     /// The latest snapshot. Once operations may run, only the holder of `asked` replaces it.
     snapshot: RwLock<Arc<Snapshot>>,
     /// The last fetch of the ring. The lock is held during a fetch, so that concurrent failures share one.
-    asked: tokio::sync::Mutex<Option<RingFetch>>,
+    pub(crate) asked: tokio::sync::Mutex<Option<RingFetch>>,
     endpoint: Endpoint,
     config: ClientConfig,
     /// Separate windows, so that reads do not queue behind writes.
@@ -85,21 +85,21 @@ struct Inner {
     client_id: u64,
     operations: AtomicU64,
     /// Counts direct reads, to spread them over a key's owners round robin.
-    reads: AtomicUsize,
-    batching: Batching,
+    pub(crate) reads: AtomicUsize,
+    pub(crate) batching: Batching,
     hedges: HedgeBudget,
-    waiting_gets: WaitingGets,
+    pub(crate) waiting_gets: WaitingGets,
     /// The read cache. Only front ends enable it.
     read_cache: OnceLock<Arc<Mutex<ReadCache>>>,
     read_cache_seed: u64,
     registers: Shared,
-    watching: Watching,
+    pub(crate) watching: Watching,
     /// The servers of this process.
-    local: OnceLock<Vec<ServerName>>,
+    pub(crate) local: OnceLock<Vec<ServerName>>,
     /// Whether some put has preferred a server of this process as its coordinator.
-    puts_locally: AtomicBool,
+    pub(crate) puts_locally: AtomicBool,
     /// Set if signs of life from a slow server may extend an operation's deadline.
-    progress_limits: OnceLock<ProgressLimits>,
+    pub(crate) progress_limits: OnceLock<ProgressLimits>,
     absences: OnceLock<Arc<Absences>>,
 }
 
@@ -132,9 +132,7 @@ impl Driver {
     /// A clone with another default scope.
     #[must_use]
     pub fn in_scope(&self, scope: Scope) -> Self {
-        let mut driver = self.clone();
-        driver.set_scope(scope);
-        driver
+        Self { scope: Some(scope), ..self.clone() }
     }
 
     pub(crate) fn new(
@@ -299,10 +297,6 @@ impl Driver {
         self.inner.read_cache.get()
     }
 
-    pub(crate) fn asked(&self) -> &tokio::sync::Mutex<Option<RingFetch>> {
-        &self.inner.asked
-    }
-
     /// The settings that it was connected with.
     pub fn config(&self) -> &ClientConfig {
         &self.inner.config
@@ -318,44 +312,10 @@ impl Driver {
         if kind == QuorumKind::Write { &self.inner.write_window } else { &self.inner.read_window }
     }
 
-    pub(crate) fn reads(&self) -> &AtomicUsize {
-        &self.inner.reads
-    }
-
-    pub(crate) fn local(&self) -> &OnceLock<Vec<ServerName>> {
-        &self.inner.local
-    }
-
     /// The servers of this process that are in the snapshot's ring.
     pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
-        let names = self.local().get().into_iter().flatten();
+        let names = self.inner.local.get().into_iter().flatten();
         names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
-    }
-
-    pub(crate) fn puts_locally(&self) -> &AtomicBool {
-        &self.inner.puts_locally
-    }
-
-    /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
-    /// all clones. Only the first call has an effect.
-    pub fn wait_for_progress(&self, operation_max: Duration) {
-        self.inner.progress_limits.get_or_init(|| ProgressLimits::new(operation_max));
-        self.window(QuorumKind::Read).wait_for_progress();
-        self.window(QuorumKind::Write).wait_for_progress();
-    }
-
-    pub(crate) fn waits_for_progress(&self) -> bool {
-        self.inner.progress_limits.get().is_some()
-    }
-
-    /// How far a slow server may extend the deadline of an operation. `None` outside a front end.
-    pub fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
-        self.inner.progress_limits.get().map(|limits| limits.extension(start, timeout))
-    }
-
-    /// Returns `deadline`, or a later time while a front end's servers may still be starting.
-    pub fn allow_for_start(&self, deadline: Instant) -> Instant {
-        self.inner.progress_limits.get().map_or(deadline, |limits| limits.allow_for_start(deadline))
     }
 
     /// Shares the absences of a process with its other clients. Call it before the first operation.
@@ -368,25 +328,13 @@ impl Driver {
         self.inner.absences.get_or_init(Arc::default)
     }
 
-    pub(crate) fn batching(&self) -> &Batching {
-        &self.inner.batching
-    }
-
     pub(crate) fn hedges(&self) -> &HedgeBudget {
         &self.inner.hedges
-    }
-
-    pub(crate) fn waiting_gets(&self) -> &WaitingGets {
-        &self.inner.waiting_gets
     }
 
     /// What all its registers share.
     pub fn registers(&self) -> &Shared {
         &self.inner.registers
-    }
-
-    pub(crate) fn watching(&self) -> &Watching {
-        &self.inner.watching
     }
 
     /// Runs a task on the client's own runtime.

@@ -35,9 +35,9 @@ impl Driver {
                 links.push((address, server));
             }
         }
-        if self.local().set(names).is_ok() {
+        if self.inner.local.set(names).is_ok() {
             self.endpoint().link_locally(links);
-            let _asked = self.asked().lock().await;
+            let _asked = self.inner.asked.lock().await;
             let snapshot = self.snapshot();
             if snapshot.ring.has_datacenters() {
                 // Replacing the snapshot chooses the client's datacenter anew, now from its local servers.
@@ -49,6 +49,6 @@ impl Driver {
     /// Lets gets with R = 1 read from an owner in this process. Call it if other clients of the process prefer that
     /// owner as the coordinator of their puts, so that it has their writes.
     pub fn expect_local_puts(&self) {
-        self.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
+        self.inner.puts_locally.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::driver::Driver;
 use crate::quorum_keys::coordinate::named;
+use crate::register::propose::likely_proposer;
 use crate::routing::snapshot::Snapshot;
 
 /// A message ends after this many bytes of keys and values, so that it and its records fit a link.
@@ -93,11 +94,8 @@ impl Driver {
             let key = db.map_or(key.clone(), |db| name_of(db, &key));
             let group =
                 snapshot.ring.group(if db.is_some() { partition_of(&key) } else { Partition::of_key(&key) });
-            let first_owner = first_owners.entry(group.id).or_insert_with(|| {
-                let mut owners = group.owners.clone();
-                snapshot.suspects_last(&mut owners);
-                owners.first().copied()
-            });
+            let first_owner =
+                first_owners.entry(group.id).or_insert_with(|| likely_proposer(snapshot, group, &[]));
             let Some(owner) = *first_owner else { continue };
             let message = open.entry(owner).or_insert(Message {
                 owner,

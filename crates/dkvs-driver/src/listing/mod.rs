@@ -43,7 +43,7 @@ use crate::error::{Error, OwnerReport};
 use crate::failure_reason::FailureReason;
 use crate::listing::pace::{Pace, RECORDS_MAX};
 use crate::read::order::Owners;
-use crate::read::scan::{OwnerReplacement, QuorumScan};
+use crate::read::scan::QuorumScan;
 use crate::register::check_db;
 use crate::routing::snapshot::{Chosen, Snapshot};
 
@@ -103,6 +103,11 @@ impl Listing {
     /// The key of a name that servers have listed. A register's name begins with its database.
     fn key_of(self, name: Bytes) -> Bytes {
         if let Self::Registers(_) = self { name.slice(name.len().min(1)..) } else { name }
+    }
+
+    /// Where a name that servers have listed is in the listing.
+    fn position_of(self, name: Bytes) -> ListCursor {
+        (self.partition_of(&name), name)
     }
 
     fn names(self) -> RunNames {
@@ -192,7 +197,7 @@ impl Driver {
                 from,
                 after: after.clone(),
                 last,
-                records_max: u32::try_from(pace.records()).unwrap_or(u32::MAX),
+                records_max: pace.records(),
             };
             let request = |owner| ClientRequest::List(list(owner), listing.names());
             let lists = counts.iter().map(|&count| {
@@ -266,7 +271,6 @@ impl Driver {
             snapshot,
             readers_without: &readers_without,
             with_values: false,
-            replacement: OwnerReplacement::AtOnce,
             needed: r,
             deadline,
         };
@@ -368,12 +372,16 @@ fn last_with_owners_of(ring: &Ring, from: Partition, counts: &[Count]) -> Partit
 impl MergedLists {
     fn of(lists: impl Iterator<Item = Listed>, listing: Listing) -> Self {
         let mut merged = Self { keys: BTreeMap::new(), reached: None };
-        for listed in lists {
-            merged.add(listed, listing);
+        let mut ends = Vec::new();
+        for Listed { keys, reached } in lists {
+            for listed in keys {
+                merged.keys.entry(listing.position_of(listed.key)).or_default().push(listed.fingerprint);
+            }
+            ends.extend(reached.map(|Token(name)| listing.position_of(name)));
         }
         // The keys beyond the end of the shortest list cannot be compared.
-        if let Some(reached) = merged.reached.take() {
-            merged.end_at(reached);
+        if let Some(end) = ends.into_iter().min() {
+            merged.end_at(end);
         }
         merged
     }
@@ -383,18 +391,6 @@ impl MergedLists {
         if self.reached.as_ref().is_none_or(|reached| end < *reached) {
             self.keys.retain(|position, _| *position <= end);
             self.reached = Some(end);
-        }
-    }
-
-    fn add(&mut self, Listed { keys, reached }: Listed, listing: Listing) {
-        for listed in keys {
-            let position = (listing.partition_of(&listed.key), listed.key);
-            self.keys.entry(position).or_default().push(listed.fingerprint);
-        }
-        if let Some(Token(key)) = reached {
-            let position = (listing.partition_of(&key), key);
-            self.reached =
-                Some(self.reached.take().map_or(position.clone(), |reached| reached.min(position)));
         }
     }
 }

@@ -43,8 +43,8 @@ impl Pace {
         self.begun = Instant::now();
     }
 
-    pub(crate) fn records(&self) -> usize {
-        self.records
+    pub(crate) fn records(&self) -> u32 {
+        u32::try_from(self.records).unwrap_or(u32::MAX)
     }
 
     pub(crate) fn deadline(&self) -> Instant {

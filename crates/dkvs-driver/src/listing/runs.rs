@@ -45,7 +45,6 @@ pub struct RunReader {
 pub struct RunCursor(ListCursor);
 
 /// One page of keys with their values, in the order of the listing.
-#[derive(Debug)]
 pub struct RunPage {
     /// Each key that may have a value.
     pub keys: Vec<(Bytes, RunValue)>,
@@ -54,7 +53,6 @@ pub struct RunPage {
 }
 
 /// What a page knows of a key.
-#[derive(Debug)]
 pub enum RunValue {
     /// The result of a get, without a context.
     Siblings(Box<Got>),
@@ -151,7 +149,7 @@ impl RunReader {
     ) -> Result<Option<(ServerIndex, OwnRun)>, Error> {
         let Some(&count) = request.counts.first() else { return Ok(None) };
         for owner in readers(request.snapshot, request.from.0, count, self.rotation) {
-            let answer = self.ask(request, owner, self.records(), RunPart::Values).await?;
+            let answer = self.ask(request, owner, self.pace.records(), RunPart::Values).await?;
             if let Some(ClientAnswer::Run(run)) = answer {
                 return Ok(Some((owner, run)));
             }
@@ -212,7 +210,7 @@ impl RunReader {
         let Listed { keys, reached } = run.listed;
         let mut contents = run.contents.into_iter();
         let keys = keys.into_iter().map(|listed| self.entry(listed.key, contents.next().flatten())).collect();
-        (keys, reached.map(|Token(key)| self.position(key)))
+        (keys, reached.map(|Token(key)| self.listing.position_of(key)))
     }
 
     /// Fetches the digests from a quorum, and settles the keys whose digests agree with `run`.
@@ -221,7 +219,7 @@ impl RunReader {
         request: &PageRequest<'_>,
         run: Option<OwnRun>,
     ) -> Result<(Vec<(Bytes, RunValue)>, Option<ListCursor>), Error> {
-        let records = run.as_ref().map_or(self.records(), |run| run.records);
+        let records = run.as_ref().map_or(self.pace.records(), |run| run.records);
         self.pace.begin();
         let ask = |owner| ClientRequest::List(request.list(owner, records), self.listing.names());
         let lists = request.counts.iter().map(|&count| {
@@ -232,7 +230,7 @@ impl RunReader {
         let mut sent = BTreeMap::new();
         if let Some(OwnRun { listed, contents, .. }) = run {
             if let Some(Token(key)) = listed.reached {
-                merged.end_at(self.position(key));
+                merged.end_at(self.listing.position_of(key));
             }
             for (ListedKey { key, fingerprint }, content) in listed.keys.into_iter().zip(contents) {
                 sent.insert(key, (fingerprint, content));
@@ -265,25 +263,11 @@ impl RunReader {
         };
         (self.listing.key_of(name), value)
     }
-
-    fn position(&self, name: Bytes) -> ListCursor {
-        (self.listing.partition_of(&name), name)
-    }
-
-    fn records(&self) -> u32 {
-        u32::try_from(self.pace.records()).unwrap_or(u32::MAX)
-    }
 }
 
 impl PageRequest<'_> {
     fn list(&self, owner: ServerIndex, records_max: u32) -> List {
         let (from, after) = self.from.clone();
         List { ring: self.snapshot.ring.id(), owner, from, after, last: self.last, records_max }
-    }
-}
-
-impl std::fmt::Debug for RunReader {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "RunReader of {:?}", self.listing)
     }
 }

@@ -108,7 +108,7 @@ impl Driver {
             waiters[index].drain(..).zip(outcomes).for_each(|((_, get), outcome)| drop(get.send(outcome)));
         };
         self.read(&self.snapshot(), &keys, earliest, done).await;
-        self.batching().learn_misses(missed, keys.len());
+        self.inner.batching.learn_misses(missed, keys.len());
     }
 }
 
@@ -145,8 +145,9 @@ impl GetRequest {
     fn join_batch(&self, options: ReadOptions) -> oneshot::Receiver<ReadOutcome> {
         let driver = &self.driver;
         let (get, outcome) = oneshot::channel();
-        if driver.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
-            driver.send_soon(QuorumKind::Read, |driver| driver.waiting_gets().take(), Driver::send_batch);
+        if driver.inner.waiting_gets.add(&self.key, (options.chosen, self.timeout), (options, get)) {
+            let take = |driver: &Driver| driver.inner.waiting_gets.take();
+            driver.send_soon(QuorumKind::Read, take, Driver::send_batch);
         }
         outcome
     }
@@ -173,7 +174,7 @@ impl GetRequest {
                 break;
             }
             let mut outcome = ReadOutcome::Coordinate;
-            let is_alone = !(std::mem::take(&mut is_batched) && self.driver.batching().pays());
+            let is_alone = !(std::mem::take(&mut is_batched) && self.driver.inner.batching.pays());
             if is_alone {
                 self.driver
                     .read(&snapshot, std::slice::from_ref(&self.key), options, |_, one| outcome = one)

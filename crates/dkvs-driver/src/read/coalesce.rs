@@ -17,14 +17,12 @@ pub const BATCH_KEYS_MAX: usize = 112;
 
 /// The batches that are not sent yet. Reads share a batch if their options `T` are equal. `W` is the waiter that
 /// receives a read's result.
-#[derive(Debug)]
 pub struct Coalescer<T, W> {
     open: Mutex<Vec<Batch<T, W>>>,
     generation: AtomicU64,
 }
 
 /// Reads that are sent together.
-#[derive(Debug)]
 pub struct Batch<T, W> {
     /// The options of all its reads.
     pub options: T,

@@ -12,7 +12,6 @@ use futures::{FutureExt, Stream, StreamExt};
 use tokio::time::Instant;
 
 use crate::driver::Driver;
-use crate::error::QuorumKind;
 use crate::routing::snapshot::Snapshot;
 
 /// What a read learns about one of its calls.
@@ -49,24 +48,21 @@ impl Driver {
     ) {
         let driver = self.clone();
         let ring = snapshot.ring.id();
-        self.window(QuorumKind::Read).runtime.spawn(calls.for_each_concurrent(
-            None,
-            move |(owner, began, event)| {
-                let driver = driver.clone();
-                async move {
-                    let answered = match event {
-                        Event::Ended(answered) => answered,
-                        Event::Late(call) => call.await,
-                    };
-                    let snapshot = driver.snapshot();
-                    match answered {
-                        _ if snapshot.ring.id() != ring => {}
-                        Ok(_) => driver.note_answer(&snapshot, owner, began),
-                        Err(CallError::Absent(_) | CallError::Silent(_)) => snapshot.suspect(owner),
-                        Err(_) => {}
-                    }
+        self.spawn(calls.for_each_concurrent(None, move |(owner, began, event)| {
+            let driver = driver.clone();
+            async move {
+                let answered = match event {
+                    Event::Ended(answered) => answered,
+                    Event::Late(call) => call.await,
+                };
+                let snapshot = driver.snapshot();
+                match answered {
+                    _ if snapshot.ring.id() != ring => {}
+                    Ok(_) => driver.note_answer(&snapshot, owner, began),
+                    Err(CallError::Absent(_) | CallError::Silent(_)) => snapshot.suspect(owner),
+                    Err(_) => {}
                 }
-            },
-        ));
+            }
+        }));
     }
 }

@@ -37,9 +37,9 @@ impl Driver {
     pub fn owner_order(&self, snapshot: &Snapshot) -> OwnerOrder {
         OwnerOrder {
             local: self.local_servers(snapshot),
-            offset: self.reads().fetch_add(1, Ordering::Relaxed),
+            offset: self.inner.reads.fetch_add(1, Ordering::Relaxed),
             is_steady: false,
-            puts_locally: self.puts_locally().load(Ordering::Relaxed),
+            puts_locally: self.inner.puts_locally.load(Ordering::Relaxed),
             overdue: self.overdue(snapshot, QuorumKind::Read),
         }
     }

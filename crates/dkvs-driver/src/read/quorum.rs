@@ -107,7 +107,7 @@ impl Driver {
             snapshot,
             keys,
             local: &order.local,
-            copy_len: &self.batching().copy_len,
+            copy_len: &self.inner.batching.copy_len,
             command_len: 0,
             deadline: options.deadline,
             is_short_only: options.is_short_only,

@@ -29,24 +29,15 @@ pub struct QuorumScan<'a> {
     /// Chooses the readers, best first, without the given owners. `None` if the others form no quorum.
     pub readers_without: &'a (dyn Fn(&[ServerIndex]) -> Option<Owners> + Sync),
     /// Whether one reader has to send values. The others send only digests.
+    ///
+    /// A scan with values replaces a failed owner only when all calls have ended, because a reader that was asked for
+    /// digests may now have to send the values. If no quorum is left, the owners that were silent get a second chance.
+    /// A scan without values replaces it at once, and asks no owner twice.
     pub with_values: bool,
-    /// When another owner takes the place of one that has failed.
-    pub replacement: OwnerReplacement,
     /// The size of the quorum, for the report of a failure.
     pub needed: usize,
     /// When the scan is given up.
     pub deadline: Instant,
-}
-
-/// When a scan replaces an owner that has failed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum OwnerReplacement {
-    /// Replace it while the other calls are still in flight. No owner is asked twice, so this is for scans without
-    /// values.
-    AtOnce,
-    /// Replace it when all calls have ended, because a reader that was asked for digests may now have to send the
-    /// values. If no quorum is left, the owners that were silent get a second chance.
-    InRounds,
 }
 
 /// A scan's progress towards its quorum.
@@ -82,7 +73,7 @@ impl QuorumScan<'_> {
         let mut progress =
             ScanProgress { pending: Owners::new(), replies: Vec::new(), lacks_values: self.with_values };
         let mut under_way = FuturesUnordered::new();
-        let mut has_second_chance = self.replacement == OwnerReplacement::InRounds;
+        let mut has_second_chance = self.with_values;
         loop {
             if let Some(questions) = self.choose_questions(&mut progress) {
                 under_way.extend(questions.into_iter().map(&ask));
@@ -91,7 +82,7 @@ impl QuorumScan<'_> {
                     let reply = answer?.and_then(&decode);
                     has_failure |= reply.is_err();
                     progress.record(question, reply);
-                    if has_failure && self.replacement == OwnerReplacement::AtOnce {
+                    if has_failure && !self.with_values {
                         break;
                     }
                 }
@@ -138,7 +129,7 @@ impl QuorumScan<'_> {
     }
 
     fn no_quorum<T>(&self, mut progress: ScanProgress<T>, start: Instant) -> Error {
-        if self.replacement == OwnerReplacement::InRounds {
+        if self.with_values {
             // The report lists the successful answers of all rounds before the failures.
             progress.replies.sort_by_key(|(_, reply)| reply.is_err());
         }

@@ -466,7 +466,7 @@ impl Submission<'_> {
 }
 
 /// The first owner that is not passed over, with suspects last.
-pub(super) fn likely_proposer(
+pub(crate) fn likely_proposer(
     snapshot: &Snapshot,
     group: &Group,
     passed_over: &[ServerIndex],

@@ -94,11 +94,8 @@ impl RegisterDriver {
         } else {
             let (tell, heard) = oneshot::channel();
             if driver.registers().reads.add(&self.name, (command.clone(), self.timeout), (deadline, tell)) {
-                driver.send_soon(
-                    QuorumKind::Read,
-                    |driver| driver.registers().reads.take(),
-                    Driver::send_reads,
-                );
+                let take = |driver: &Driver| driver.registers().reads.take();
+                driver.send_soon(QuorumKind::Read, take, Driver::send_reads);
             }
             direct = heard.await.unwrap_or(Err(None));
         }
@@ -134,7 +131,7 @@ impl Driver {
     ) {
         let local = self.local_servers(snapshot);
         let mut servers = Vec::from_iter(snapshot.ring.servers().indices());
-        let next_offset = || self.reads().fetch_add(1, Ordering::Relaxed);
+        let next_offset = || self.inner.reads.fetch_add(1, Ordering::Relaxed);
         let offset = self.steady_offset(snapshot, &local).unwrap_or_else(next_offset) % servers.len();
         servers.rotate_left(offset);
         servers.sort_by_key(|server| !local.contains(server));

@@ -25,7 +25,7 @@ impl Driver {
         } else if self.snapshot().lacks_defaults() {
             self.learn_defaults(Instant::now() + self.timeout()).await;
         }
-        let _asked = self.asked().lock().await;
+        let _asked = self.inner.asked.lock().await;
         let snapshot = self.snapshot();
         if !has_it(&snapshot) {
             snapshot
@@ -56,7 +56,7 @@ impl Driver {
         }
         let start = Instant::now();
         let found = async {
-            let _asked = self.asked().lock().await;
+            let _asked = self.inner.asked.lock().await;
             let snapshot = self.snapshot();
             if is_undecided(&snapshot) {
                 let name = snapshot.ring.datacenters()[usize::from(self.nearest(&snapshot, contacts).await?)]

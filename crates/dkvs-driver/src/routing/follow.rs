@@ -58,7 +58,7 @@ impl Driver {
             let start = Instant::now();
             let deadline = start + self.timeout();
             // While this is held, no other task replaces the snapshot.
-            let _asked = self.asked().lock().await;
+            let _asked = self.inner.asked.lock().await;
             loop {
                 let snapshot = &self.snapshot();
                 // `stranger` is the first server whose view is older or foreign, and `foreign` the first foreign view.
@@ -94,7 +94,7 @@ impl Driver {
     /// Like [`Driver::refresh`], but a server of this process is asked first.
     pub fn refresh_locally(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let asked = self.asked().lock().await;
+            let asked = self.inner.asked.lock().await;
             let snapshot = self.snapshot();
             let deadline = Instant::now() + self.timeout();
             if let Some(&server) = self.local_servers(&snapshot).first()
@@ -112,7 +112,7 @@ impl Driver {
     pub(crate) async fn learn_defaults(&self, deadline: Instant) {
         let time_max = self.silence(deadline.saturating_duration_since(Instant::now()));
         let _ = timeout(time_max, async {
-            let _asked = self.asked().lock().await;
+            let _asked = self.inner.asked.lock().await;
             let snapshot = self.snapshot();
             if snapshot.lacks_defaults()
                 && let Ok(report) = self.ask_for_ring(&snapshot, None, deadline).await
@@ -173,7 +173,7 @@ impl Driver {
         deadline: Instant,
     ) -> Outcome {
         let refused_at = Instant::now();
-        let mut asked = self.asked().lock().await;
+        let mut asked = self.inner.asked.lock().await;
         if !Arc::ptr_eq(snapshot, &self.snapshot()) {
             return Outcome::Newer;
         }
@@ -205,7 +205,7 @@ impl Driver {
     /// Adopts a newer view from one of `servers`, even if it shares no disk with the known view. Call this only after
     /// no server has acted as a member of the known view.
     pub async fn follow_any(&self, snapshot: &Arc<Snapshot>, servers: Vec<ServerIndex>) {
-        let _asked = self.asked().lock().await;
+        let _asked = self.inner.asked.lock().await;
         let deadline = Instant::now() + self.timeout();
         for server in servers {
             if Arc::ptr_eq(snapshot, &self.snapshot())
@@ -281,7 +281,7 @@ impl Driver {
     fn take(&self, known: &Snapshot, report: &Reported) -> Outcome {
         let is_foreign =
             |ours: &View| View::try_from(&report.ring.view).is_ok_and(|view| view.is_foreign_to(ours));
-        if report.ring.view.epoch > known.epoch && known.view.as_ref().is_some_and(is_foreign) {
+        if report.ring.view.epoch > known.ring.epoch() && known.view.as_ref().is_some_and(is_foreign) {
             return Outcome::Foreign;
         }
         self.take_newer(known, report)
@@ -295,7 +295,7 @@ impl Driver {
     fn take_newer(&self, known: &Snapshot, report: &Reported) -> Outcome {
         let view = View::try_from(&report.ring.view);
         // The cheap checks come first, because building a large ring takes milliseconds.
-        if report.ring.view.epoch < known.epoch {
+        if report.ring.view.epoch < known.ring.epoch() {
             return Outcome::Behind;
         } else if !known.lacks_defaults() && view.as_ref().is_ok_and(|view| Some(view) == known.view.as_ref())
         {
@@ -308,7 +308,7 @@ impl Driver {
                 return Outcome::Behind;
             }
         };
-        match report.ring.view.epoch.cmp(&known.epoch) {
+        match report.ring.view.epoch.cmp(&known.ring.epoch()) {
             Ordering::Less => Outcome::Behind,
             Ordering::Equal if ring.id() == known.ring.id() => {
                 // A cluster of one server may gain features while its epoch stays 0. Its ring id does not change then,

@@ -93,7 +93,7 @@ impl Driver {
         // One probe is enough if it takes at most an eighth longer than the last measurement.
         let probed = self.probe(snapshot, server, (before * 9 / 8).max(NEAR));
         let distances = Arc::clone(&snapshot.distances);
-        self.window(QuorumKind::Read).runtime.spawn(async move {
+        self.spawn(async move {
             let idle = probed.await.filter(|probed| !probed.is_busy);
             distances.end(server, idle.map(|probed| probed.took), Instant::now());
         });

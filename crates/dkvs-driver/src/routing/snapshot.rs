@@ -78,8 +78,6 @@ pub(crate) struct Reported {
 pub struct Snapshot {
     /// The servers and their partitions.
     pub ring: Arc<Ring>,
-    /// The view's epoch. 0 if the caller supplied the ring.
-    pub epoch: u64,
     /// The view, unless the caller supplied the ring. Its disks distinguish this cluster from any other.
     pub(crate) view: Option<View>,
     pub(crate) addresses: Addresses,
@@ -128,9 +126,7 @@ impl Snapshot {
             None => ring,
         };
         let suspects_gauge = Gauge::new(ring.servers().len());
-        let suspects = Mutex::default();
         Self {
-            epoch: ring.epoch(),
             ring: Arc::new(ring),
             view: None,
             addresses,
@@ -138,7 +134,7 @@ impl Snapshot {
             scope: Scope::default(),
             home: Home::default(),
             is_sloppy: false,
-            suspects,
+            suspects: Mutex::default(),
             suspects_gauge,
             answered: Mutex::default(),
             distances: Arc::default(),
@@ -158,7 +154,7 @@ impl Snapshot {
         let scope = scoped.map_or_else(Scope::default, |scoped| scoped.scope);
         let view = View::try_from(&report.view).ok();
         let base = Self::new(ring, addresses, None);
-        Self { epoch: report.view.epoch, view, defaults, scope, is_sloppy: report.sloppy, ..base }
+        Self { view, defaults, scope, is_sloppy: report.sloppy, ..base }
     }
 
     /// The snapshot for a newer view. Remaining servers keep their addresses and distances, and suspects stay suspects.
@@ -229,7 +225,7 @@ impl Snapshot {
 
     /// Whether the ring came from a file, and no server has reported the cluster's default quorum yet.
     pub(crate) fn lacks_defaults(&self) -> bool {
-        self.defaults.is_none() && self.epoch == 0 && self.ring.servers().len() > 1
+        self.defaults.is_none() && self.ring.epoch() == 0 && self.ring.servers().len() > 1
     }
 
     /// The cluster's default R and W apply only with the cluster's N.

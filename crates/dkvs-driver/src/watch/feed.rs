@@ -99,7 +99,7 @@ impl FeedTask {
 
     /// Leaves the registry once no watcher is left. Returns whether it has left.
     fn leave_if_unwatched(&mut self) -> bool {
-        let mut registry = lock(&self.driver.watching().registry);
+        let mut registry = lock(&self.driver.inner.watching.registry);
         let status = lock(&self.feed.status);
         let linger =
             if self.feed.topic.is_reply_only() || status.outage.is_some() { Duration::ZERO } else { LINGER };

@@ -145,14 +145,8 @@ impl WatchedKey {
         let ask = |server| async move {
             let request =
                 ClientRequest::CheckContext { key: self.key.clone(), context: Token(context.0.clone()) };
-            let call = self.driver.call_extended(
-                snapshot,
-                server,
-                request,
-                CallOptions::until(deadline),
-                false,
-                None,
-            );
+            let options = CallOptions::until(deadline);
+            let call = self.driver.call_extended(snapshot, server, request, options, false, None);
             let answer = call.await.map_err(|error| silent(&error))?.answer;
             let Answer::Client(ClientAnswer::Checked(is_valid)) = answer else {
                 return Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer));

@@ -39,7 +39,7 @@ impl Driver {
         topic: &Topic,
         current: Option<&State>,
     ) -> Result<Option<State>, Error> {
-        let _permit = self.watching().reads.acquire().await;
+        let _permit = self.inner.watching.reads.acquire().await;
         if self.snapshot().view.is_none() {
             // A ring that came from a list of servers does not say which features they support, so it is fetched.
             self.refresh().await?;

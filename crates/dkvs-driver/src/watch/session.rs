@@ -59,7 +59,7 @@ enum SessionEnd {
 
 impl Registration {
     pub(super) fn new(driver: &Driver, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
-        let mut registry = lock(&driver.watching().registry);
+        let mut registry = lock(&driver.inner.watching.registry);
         let id = registry.next_id();
         for &server in &owners {
             let keys = registry.sessions.entry((ring, server)).or_insert_with(|| {
@@ -82,7 +82,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut registry = lock(&self.driver.watching().registry);
+        let mut registry = lock(&self.driver.inner.watching.registry);
         for &server in &self.owners {
             let Some(keys) = registry.sessions.get_mut(&(self.ring, server)) else { continue };
             if let Some(feed) = keys.feeds.remove(&self.id) {
@@ -117,7 +117,8 @@ impl Session {
                 sleep(self.backoff.pause()).await;
                 self.backoff.grow();
             }
-            if let Entry::Occupied(keys) = lock(&self.driver.watching().registry).sessions.entry(self.owner)
+            if let Entry::Occupied(keys) =
+                lock(&self.driver.inner.watching.registry).sessions.entry(self.owner)
                 && keys.get().feeds.is_empty()
             {
                 return drop(keys.remove());
@@ -128,7 +129,7 @@ impl Session {
     /// Runs one session at the owner.
     async fn exchange(&mut self) -> SessionEnd {
         let (ring, owner) = self.owner;
-        let session = lock(&self.driver.watching().registry).next_id();
+        let session = lock(&self.driver.inner.watching.registry).next_id();
         let mut last = Watch {
             ring,
             owner,
@@ -235,7 +236,7 @@ impl Session {
     }
 
     fn with_keys<A>(&self, work: impl FnOnce(&mut SessionKeys) -> A) -> A {
-        let mut registry = lock(&self.driver.watching().registry);
+        let mut registry = lock(&self.driver.inner.watching.registry);
         work(registry.sessions.get_mut(&self.owner).expect("only its task removes a session"))
     }
 }

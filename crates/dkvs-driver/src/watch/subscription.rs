@@ -24,8 +24,8 @@ impl Driver {
     /// Joins the topic's feed. A new feed begins with `known`, or else has no state until it is asked for a
     /// fresh one.
     pub fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {
-        let _permit = self.watching().watchers.try_take(1).ok_or_else(|| too_many_waiters("the key"))?;
-        let mut registry = lock(&self.watching().registry);
+        let _permit = self.inner.watching.watchers.try_take(1).ok_or_else(|| too_many_waiters("the key"))?;
+        let mut registry = lock(&self.inner.watching.registry);
         let feed = registry.feeds.entry(topic.clone()).or_insert_with(|| {
             let status = Mutex::new(FeedStatus { current: known.map(Arc::new), ..FeedStatus::default() });
             let feed =

@@ -125,7 +125,7 @@ impl ClusterStatus {
 /// Whether `view` has the client's epoch but different servers, which means another cluster.
 fn is_foreign(snapshot: &Snapshot, view: &View) -> bool {
     let has_others = || view.servers().is_ok_and(|servers| servers != *snapshot.ring.servers());
-    view.epoch == snapshot.epoch && has_others()
+    view.epoch == snapshot.ring.epoch() && has_others()
 }
 
 fn names(layout: &Layout) -> impl Iterator<Item = &ServerName> {
@@ -150,7 +150,7 @@ impl Client {
                 // The client's ring may be stale: the server that confirmed it may have missed the change in which the
                 // servers in `elsewhere` left.
                 self.driver.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
-                if self.driver.snapshot().epoch <= snapshot.epoch {
+                if self.driver.snapshot().ring.epoch() <= snapshot.ring.epoch() {
                     return Err(error);
                 }
             }
@@ -205,7 +205,7 @@ impl Client {
                     Answer::Admin(AdminAnswer::Cluster(report)) => {
                         let status = ClusterStatus::read(&report)
                             .map_err(|reason| OwnerReport::Failed(reason.into()))?;
-                        if status.view.epoch < snapshot.epoch {
+                        if status.view.epoch < snapshot.ring.epoch() {
                             let reason = "it has not heard of the latest change, or has left";
                             return Err(OwnerReport::Failed(reason.into()));
                         }

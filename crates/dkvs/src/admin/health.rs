@@ -17,7 +17,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::admin::{MemoryReport, MemorySource};
 pub use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::{Answer, Request};
-use futures::future::{join, join4};
+use futures::future::join5;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::inspect::{Lag, Status};
@@ -82,30 +82,24 @@ impl Client {
     async fn health_on(&self, snapshot: &Snapshot, timeout: Duration) -> Vec<ServerHealth> {
         await_addresses(snapshot).await;
         let deadline = Instant::now() + timeout.min(self.timeout());
-        let ask = |server| self.ask_for_health(snapshot, server, deadline);
-        let answers = join_all(snapshot.ring.servers().indices().map(ask));
-        let lags = |server| timeout_at(deadline, self.lags_on(snapshot, server));
-        let lags = join_all(snapshot.ring.servers().indices().map(lags));
-        let resources = |server| {
-            let capacity = timeout_at(deadline, self.disk_capacity_on(snapshot, server));
-            join(capacity, timeout_at(deadline, self.memory_on(snapshot, server)))
-        };
-        let resources = join_all(snapshot.ring.servers().indices().map(resources));
-        let statuses = self.statuses_on(snapshot, timeout);
-        let (answers, statuses, lags, resources) = join4(answers, statuses, lags, resources).await;
-        let mut servers = Vec::new();
-        for (((answer, status), lags), (capacity, memory)) in
-            answers.into_iter().zip(statuses).zip(lags).zip(resources)
-        {
-            servers.push(ServerHealth {
+        let check = |server| async move {
+            let (answer, status, lags, capacity, memory) = join5(
+                self.ask_for_health(snapshot, server, deadline),
+                self.status_within(snapshot, server, timeout),
+                timeout_at(deadline, self.lags_on(snapshot, server)),
+                timeout_at(deadline, self.disk_capacity_on(snapshot, server)),
+                timeout_at(deadline, self.memory_on(snapshot, server)),
+            )
+            .await;
+            ServerHealth {
                 health: judge(&snapshot.ring, answer, &status),
                 status,
                 lags: lags.unwrap_or_default(),
                 disk_capacity: capacity.ok().flatten(),
                 memory: memory.ok().flatten(),
-            });
-        }
-        servers
+            }
+        };
+        join_all(snapshot.ring.servers().indices().map(check)).await
     }
 
     async fn ask_for_health(

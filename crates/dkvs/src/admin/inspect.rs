@@ -108,18 +108,21 @@ impl Client {
         Some(self.driver.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
     }
 
-    pub(crate) async fn statuses_on(
+    async fn statuses_on(&self, snapshot: &Snapshot, time_max: Duration) -> Vec<Result<Status, Error>> {
+        let ask = |server| self.status_within(snapshot, server, time_max);
+        join_all(snapshot.ring.servers().indices().map(ask)).await
+    }
+
+    pub(crate) async fn status_within(
         &self,
         snapshot: &Snapshot,
+        server: ServerIndex,
         time_max: Duration,
-    ) -> Vec<Result<Status, Error>> {
-        let ask = |server| async move {
-            timeout(time_max, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
-                let reason = format!("it did not answer in {} ms", time_max.as_millis()).into();
-                Err(Error::Connect { server: snapshot.name(server).to_string(), reason })
-            })
-        };
-        join_all(snapshot.ring.servers().indices().map(ask)).await
+    ) -> Result<Status, Error> {
+        timeout(time_max, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
+            let reason = format!("it did not answer in {} ms", time_max.as_millis()).into();
+            Err(Error::Connect { server: snapshot.name(server).to_string(), reason })
+        })
     }
 
     async fn status_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Status, Error> {

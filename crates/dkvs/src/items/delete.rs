@@ -58,8 +58,8 @@ impl Range {
             let DeletedPage { deleted, next } =
                 page.map_err(|DeleteError { deleted, error }| DeleteError { deleted: all + deleted, error })?;
             all += deleted;
-            let Some(rest) = self.settings.after_page(deleted, next) else { return Ok(all) };
-            self.settings = rest;
+            let Some(rest) = self.after_page(deleted, next) else { return Ok(all) };
+            self = rest;
         }
     }
 

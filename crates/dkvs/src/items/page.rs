@@ -17,11 +17,12 @@ use bytes::Bytes;
 use dkvs_core::item::{Direction, ItemName, SortRange};
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::servers::ServerName;
+use dkvs_driver::Driver;
 use dkvs_driver::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use dkvs_driver::failure_reason::FailureReason;
 use dkvs_driver::quorum_keys::got::Got;
 use dkvs_driver::read::direct::Question;
-use dkvs_driver::read::scan::{OwnerReplacement, QuorumScan};
+use dkvs_driver::read::scan::QuorumScan;
 use dkvs_driver::routing::snapshot::{Chosen, Snapshot};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Token};
 use dkvs_proto::message::range::{OwnRange, ReadRange};
@@ -31,7 +32,6 @@ use tokio::time::Instant;
 
 use super::cursor::RangeCursor;
 use super::merge::{ItemVerdict, MergedRanges, merge};
-use crate::client::Client;
 
 /// The maximum of concurrent gets for items on which the owners differ.
 const GETS_MAX: usize = 32;
@@ -61,7 +61,7 @@ pub struct ItemPage {
 
 /// The read of a page, with checked bounds.
 pub(super) struct PageRead {
-    pub(super) client: Client,
+    pub(super) driver: Driver,
     pub(super) partition_key: Bytes,
     /// The sort keys that are not read yet.
     pub(super) rest: SortRange,
@@ -95,7 +95,7 @@ impl PageRead {
             let half_time = start + self.timeout / 2;
             let mut page =
                 PartialPage { items: Vec::new(), len: 0, half_time, deadline: start + self.timeout };
-            self.client.driver.with_items(page.deadline).await?;
+            self.driver.with_items(page.deadline).await?;
             loop {
                 let answers = self.ask(self.items_max - page.items.len(), page.deadline).await?;
                 let Some(reached) = self.add(&mut page, answers).await? else {
@@ -123,7 +123,7 @@ impl PageRead {
         let deadline = page.deadline;
         let get = |name| {
             let left = deadline.saturating_duration_since(Instant::now());
-            self.client.driver.get_within(name, self.chosen, Some(false), left)
+            self.driver.get_within(name, self.chosen, Some(false), left)
         };
         let mut gets = stream::iter(names).map(get).buffered(GETS_MAX);
 
@@ -155,17 +155,13 @@ impl PageRead {
     /// Asks a quorum for the next `items_max` items. Follows a membership change.
     async fn ask(&self, items_max: usize, deadline: Instant) -> Result<RangeAnswers, Error> {
         let now = Instant::now();
-        let _permit = self
-            .client
-            .driver
-            .window(QuorumKind::Read)
-            .enter(now, deadline.saturating_duration_since(now))
-            .await?;
+        let left = deadline.saturating_duration_since(now);
+        let _permit = self.driver.window(QuorumKind::Read).enter(now, left).await?;
         loop {
-            let snapshot = self.client.driver.snapshot();
+            let snapshot = self.driver.snapshot();
             match self.ask_in(&snapshot, items_max, deadline).await {
                 Ok(answers) => return Ok(answers),
-                Err(error) => self.client.driver.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.driver.follow(&snapshot, error, deadline).await?,
             }
         }
     }
@@ -179,7 +175,7 @@ impl PageRead {
     ) -> Result<RangeAnswers, Error> {
         let start = Instant::now();
         let quorums = snapshot.read_quorums(self.chosen)?;
-        let order = self.client.driver.owner_order(snapshot);
+        let order = self.driver.owner_order(snapshot);
         let name = self.name(&[]);
         let needed = quorums.total(Quorum::r);
         if Instant::now() >= deadline {
@@ -190,12 +186,11 @@ impl PageRead {
             snapshot,
             readers_without: &|failed| order.readers_without(snapshot, &name, &quorums, failed),
             with_values: true,
-            replacement: OwnerReplacement::InRounds,
             needed,
             deadline,
         };
         let request = |question| self.request(snapshot, question, items_max);
-        let answers = scan.run(&self.client.driver, request, |answer| self.range_in(answer)).await?;
+        let answers = scan.run(&self.driver, request, |answer| self.range_in(answer)).await?;
         let owners = answers.iter().map(|(owner, _)| snapshot.name(*owner)).collect();
         let ranges = answers.into_iter().map(|(_, range)| range).collect();
         Ok(RangeAnswers { ranges, owners })

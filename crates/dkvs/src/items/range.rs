@@ -14,7 +14,6 @@ use futures::{StreamExt, TryStreamExt};
 use super::Items;
 use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage, PageRead};
-use crate::client::Client;
 
 /// The most items on a page.
 const PAGE_ITEMS_MAX: usize = 1_000;
@@ -132,12 +131,27 @@ impl Range {
     /// # Errors
     /// [`Error::Usage`] for wrong bounds or a wrong cursor, and [`Error::Unavailable`] if too few owners answer.
     pub async fn page(&self) -> Result<ItemPage, Error> {
-        self.settings.page_read(&self.items.client, &self.items.partition_key)?.run().await
+        self.settings.page_read(&self.items)?.run().await
     }
 
     /// Reads the items a page at a time. The stream ends after its first error.
     pub fn stream(self) -> BoxStream<'static, Result<Item, Error>> {
-        self.settings.stream(self.items.client, self.items.partition_key)
+        let pages = stream::try_unfold(Some(self), |rest| async move {
+            let Some(range) = rest else { return Ok::<_, Error>(None) };
+            let ItemPage { items, next } = range.page().await?;
+            let rest = range.after_page(items.len(), next);
+            Ok(Some((stream::iter(items).map(Ok), rest)))
+        });
+        pages.try_flatten().boxed()
+    }
+
+    /// The rest of the range after a page of `items` items; `None` at the end of the range or of the limit.
+    pub(super) fn after_page(self, items: usize, next: Option<RangeCursor>) -> Option<Self> {
+        let limit = self.settings.limit.map(|limit| limit - items);
+        if next.is_none() || limit == Some(0) {
+            return None;
+        }
+        Some(Self { items: self.items, settings: RangeSettings { cursor: next, limit, ..self.settings } })
     }
 
     fn lower(mut self, key: Bytes, bound: fn(SortRange, Bytes) -> SortRange) -> Self {
@@ -159,16 +173,6 @@ impl Range {
 }
 
 impl RangeSettings {
-    /// The settings for the rest of the range after a page of `items` items; `None` at the end of the range or of the
-    /// limit.
-    pub(super) fn after_page(self, items: usize, next: Option<RangeCursor>) -> Option<Self> {
-        let limit = self.limit.map(|limit| limit - items);
-        if next.is_none() || limit == Some(0) {
-            return None;
-        }
-        Some(Self { cursor: next, limit, ..self })
-    }
-
     /// Refuses a delete that a forgotten bound or an unset variable would widen.
     pub(super) fn check_delete(&self) -> Result<(), Error> {
         let has_bound = self.bound_len > 0;
@@ -184,27 +188,14 @@ impl RangeSettings {
         Err(Error::Usage(format!("{fault}; nothing was deleted")))
     }
 
-    fn stream(self, client: Client, partition_key: Bytes) -> BoxStream<'static, Result<Item, Error>> {
-        let pages = stream::try_unfold(Some(self), move |rest| {
-            let read = rest.map(|rest| (rest.page_read(&client, &partition_key), rest));
-            async move {
-                let Some((read, rest)) = read else { return Ok::<_, Error>(None) };
-                let ItemPage { items, next } = read?.run().await?;
-                let rest = rest.after_page(items.len(), next);
-                Ok(Some((stream::iter(items).map(Ok), rest)))
-            }
-        });
-        pages.try_flatten().boxed()
-    }
-
-    fn page_read(&self, client: &Client, partition_key: &Bytes) -> Result<PageRead, Error> {
+    fn page_read(&self, Items { client, partition_key }: &Items) -> Result<PageRead, Error> {
         check_partition_key(partition_key)?;
         self.check_bounds()?;
         if self.limit == Some(0) {
             return Err(Error::Usage("the limit is 0; it must be at least 1".into()));
         }
         Ok(PageRead {
-            client: client.clone(),
+            driver: client.driver.clone(),
             partition_key: partition_key.clone(),
             rest: self.after_cursor(partition_key)?,
             direction: self.direction,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs_core::numbering;
 use dkvs_core::register::Kind;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_driver::error::{Error, OwnerReport, no_server};
+use dkvs_driver::error::{Error, OwnerReport};
 use dkvs_driver::failure_reason::FailureReason;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
@@ -62,15 +62,14 @@ impl Client {
                 // The request names no ring. A server refuses it for its ring only while it moves to another view.
                 match answer.unwrap_or_else(|error| Err(OwnerReport::Failed(error.reason()))) {
                     Ok(ClientAnswer::LargestCollections(own)) => sizes.extend(own),
-                    Ok(_) => reports
-                        .push((snapshot.name(server), OwnerReport::Failed(FailureReason::UnexpectedAnswer))),
-                    Err(report) => reports.push((snapshot.name(server), report)),
+                    Ok(_) => reports.push((server, OwnerReport::Failed(FailureReason::UnexpectedAnswer))),
+                    Err(report) => reports.push((server, report)),
                 }
             }
             if reports.len() == servers.len() {
-                return Err(Error::Unavailable(no_server(reports, start)));
+                return Err(snapshot.unavailable(reports, start));
             }
-            let unanswered = reports.into_iter().map(|(server, _)| server).collect();
+            let unanswered = reports.into_iter().map(|(server, _)| snapshot.name(server)).collect();
             Ok(LargestCollections { collections: merged(sizes), unanswered })
         })
     }

@@ -33,8 +33,7 @@ pub struct BundleUpload {
 
 impl BundleUpload {
     pub(super) async fn begin(register: &RegisterDriver) -> Result<Self, Error> {
-        register.await_meeting().await?;
-        let mut ids = register.driver.page_ids();
+        let mut ids = register.new_page_ids().await?;
         let pin = ids.next(0);
         Ok(Self {
             driver: register.driver.clone(),

@@ -27,7 +27,6 @@ const WINDOW_LEN: usize = 256;
 
 /// A download in progress. Each request renews the tree's *pin*, which keeps the owner from deleting this version.
 /// After a pause of ten seconds, the next request may fail.
-#[derive(Debug)]
 pub struct Download {
     /// The register as it is stored. Its value is the descriptor.
     pub stored: Versioned,
@@ -46,7 +45,6 @@ pub struct Download {
 }
 
 /// A stretch of the download: entries that are ready, or a subtree that still has to be fetched.
-#[derive(Debug)]
 enum Piece {
     Elements(Vec<Bytes>),
     /// Entries of a bundle's directory.

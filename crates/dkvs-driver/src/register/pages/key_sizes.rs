@@ -10,7 +10,6 @@ use super::download::Download;
 use crate::error::Error;
 
 /// The keys of one version of a bundle, in no useful order.
-#[derive(Debug)]
 pub struct KeySizes {
     /// The bytes that count against the bundle's limit. Some may belong to expired keys, which are not listed.
     pub bundle_len: u64,

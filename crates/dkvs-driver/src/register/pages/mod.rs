@@ -34,8 +34,6 @@ use super::{Changed, RegisterDriver, RegisterSnapshot, Versioned};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.
-#[derive(Debug)]
-#[non_exhaustive]
 pub struct Opened {
     /// The value or its descriptor.
     pub slot: Slot,

@@ -24,7 +24,6 @@ use crate::register::RegisterDriver;
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The handle of the renewing thread. The pins are renewed until this is dropped.
-#[derive(Debug)]
 pub(super) struct PinKeeper {
     _stop: oneshot::Sender<()>,
 }

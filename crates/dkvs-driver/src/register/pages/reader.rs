@@ -52,7 +52,6 @@ const CATCH_UP_MS_MAX: u64 = 200;
 const TRIES: usize = 3;
 
 /// The pages of one tree that were fetched so far.
-#[derive(Debug)]
 pub struct PageReader {
     pub(super) register: RegisterDriver,
     pub(super) root: Option<PageId>,

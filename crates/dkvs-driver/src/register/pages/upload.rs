@@ -187,7 +187,7 @@ impl RegisterDriver {
     }
 
     /// Ids for new pages. Fails unless the cluster supports pages.
-    async fn new_page_ids(&self) -> Result<PageIds, Error> {
+    pub(super) async fn new_page_ids(&self) -> Result<PageIds, Error> {
         self.await_meeting().await?;
         Ok(self.driver.page_ids())
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::{Collection, Command, CommandError, ParseError, Reply};
+use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_driver::Driver;
@@ -219,16 +219,13 @@ impl MergingKey {
 
     /// Runs a Redis command that replies with a number.
     async fn change(&self, name: &str, arguments: Vec<Bytes>) -> Result<i64, Error> {
-        let command = Command::parse(name.as_bytes(), &arguments).map_err(|error| unparsable(&error))?;
+        let command = parse(name, &arguments)?;
         if command.carried_len() > VALUE_LEN_MAX {
             return Err(unsuitable(CommandError::MergingFull));
         }
         let mut commands = vec![command];
         if let Some(ttl) = self.ttl {
-            commands.push(
-                Command::parse(b"pexpire", &[milliseconds(ttl)?, "NX".into()])
-                    .map_err(|error| unparsable(&error))?,
-            );
+            commands.push(parse("pexpire", &[milliseconds(ttl)?, "NX".into()])?);
         }
         match self.send(&commands, true).await?.replies[..] {
             [Reply::Integer(number), ..] => Ok(number),
@@ -275,6 +272,7 @@ fn unsuitable(error: CommandError) -> Error {
     Error::Rejected(error)
 }
 
-fn unparsable(error: &ParseError) -> Error {
-    Error::Usage(error.to_string().trim_start_matches("ERR ").into())
+fn parse(name: &str, arguments: &[Bytes]) -> Result<Command, Error> {
+    Command::parse(name.as_bytes(), arguments)
+        .map_err(|error| Error::Usage(error.to_string().trim_start_matches("ERR ").into()))
 }
