@@ -1,7 +1,7 @@
 //! Tombstone GC: one server's part in proving that a tombstone is safe to remove.
 //!
 //! Removing a tombstone while an older value survives anywhere resurrects that value. So the key's first owner leads a
-//! *round* in which *all* servers of the ring prove that none is left. Each phase begins once all servers have passed
+//! *cycle* in which *all* servers of the ring prove that none is left. Each phase begins once all servers have passed
 //! the previous one. A server *watches* a key to notice any change of it. Its *fence* separates the operations that are
 //! in flight on the key from later ones. It answers from its [`Watches`]:
 //!
@@ -18,13 +18,13 @@
 //! hints. The phases in between need no check, because any change ends the watch. Times are durations since an origin
 //! that the caller chooses.
 //!
-//! A round covers all keys deleted during the previous one, possibly millions. So a watch is only 20 bytes: a digest of
+//! A cycle covers all keys deleted during the previous one, possibly millions. So a watch is only 20 bytes: a digest of
 //! the key, and a time. It has nothing to do with the watches of clients.
 //!
 //! # Invariants
-//! - Fence and Confirm pass only if the key was watched in the same round, and has not changed since. Forget needs no
+//! - Fence and Confirm pass only if the key was watched in the same cycle, and has not changed since. Forget needs no
 //!   watch: the proof is complete, and the caller has compared the record.
-//! - A proof stays true: once no older value is left, none can appear. So a round may end at any point, and the last
+//! - A proof stays true: once no older value is left, none can appear. So a cycle may end at any point, and the last
 //!   phase may come late or twice.
 //!
 //! The proof does not cover a disk that is restored from an older backup: rollback detection handles that. Tombstones
@@ -44,10 +44,10 @@ use serde::{Deserialize, Serialize};
 use self::keys::{Digester, KeyDigest, Operations, SHARDS};
 use crate::ring::servers::ServerIndex;
 
-/// Most keys that a server watches, in all rounds together.
+/// Most keys that a server watches, in all cycles together.
 pub const WATCHES_MAX: usize = 1 << 24;
 
-/// A round is abandoned after this long without a request, or after four message lifetimes if that is longer.
+/// A cycle is abandoned after this long without a request, or after four message lifetimes if that is longer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 
 /// Lower bound of a message's lifetime, however short the request timeouts are.
@@ -90,15 +90,15 @@ pub struct Watches {
     last: u64,
     /// The sequence number of the latest fence.
     last_fence: u64,
-    /// The current round of each leader.
-    rounds: BTreeMap<ServerIndex, WatchedRound>,
-    /// The number of keys in all rounds. `watched_max` is its limit.
+    /// The current cycle of each leader.
+    cycles: BTreeMap<ServerIndex, WatchedCycle>,
+    /// The number of keys in all cycles. `watched_max` is its limit.
     watched: usize,
     watched_max: usize,
 }
 
 #[derive(Clone, Debug)]
-struct WatchedRound {
+struct WatchedCycle {
     number: u64,
     began: Duration,
     last_request: Duration,
@@ -112,7 +112,7 @@ struct WatchedRound {
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     key: KeyDigest,
-    /// Earliest time to confirm, in milliseconds since the round began. `None` until a fence has drained.
+    /// Earliest time to confirm, in milliseconds since the cycle began. `None` until a fence has drained.
     confirm_at_ms: Option<NonZeroU32>,
 }
 
@@ -127,7 +127,7 @@ impl Watches {
     /// `message_life` comes from [`message_life`], and `given` has the keys of the server's initial pairs.
     #[must_use]
     pub fn new(message_life: Duration, given: BTreeSet<Bytes>) -> Self {
-        let rounds = BTreeMap::new();
+        let cycles = BTreeMap::new();
         Self {
             message_life,
             given,
@@ -135,7 +135,7 @@ impl Watches {
             under_way: Operations::default(),
             last: 0,
             last_fence: 0,
-            rounds,
+            cycles,
             watched: 0,
             watched_max: WATCHES_MAX,
         }
@@ -147,7 +147,7 @@ impl Watches {
         Self { watched_max, ..self }
     }
 
-    /// The number of keys in all rounds.
+    /// The number of keys in all cycles.
     #[must_use]
     pub fn watched(&self) -> usize {
         self.watched
@@ -164,18 +164,18 @@ impl Watches {
     pub fn ended(&mut self, key: &[u8], number: u64, now: Duration) {
         self.under_way.end(key);
         // No fence waits for an operation that began after the latest fence.
-        if number > self.last_fence || self.rounds.values().all(|round| round.draining.is_empty()) {
+        if number > self.last_fence || self.cycles.values().all(|cycle| cycle.draining.is_empty()) {
             return;
         }
         let key = self.digester.digest(key);
-        for round in self.rounds.values_mut() {
-            let Some(fence) = round.draining.get_mut(&key).filter(|fence| number < fence.number) else {
+        for cycle in self.cycles.values_mut() {
+            let Some(fence) = cycle.draining.get_mut(&key).filter(|fence| number < fence.number) else {
                 continue;
             };
             fence.older = fence.older.saturating_sub(1);
             if fence.older == 0 {
-                round.draining.remove(&key);
-                round.confirm_at(key, Some(now + self.message_life));
+                cycle.draining.remove(&key);
+                cycle.confirm_at(key, Some(now + self.message_life));
             }
         }
     }
@@ -186,25 +186,25 @@ impl Watches {
             return;
         }
         for key in keys.into_iter().map(|key| self.digester.digest(key)) {
-            for round in self.rounds.values_mut() {
-                self.watched -= usize::from(round.remove(key));
+            for cycle in self.cycles.values_mut() {
+                self.watched -= usize::from(cycle.remove(key));
             }
         }
     }
 
-    /// Drops abandoned rounds, to free their capacity.
+    /// Drops abandoned cycles, to free their capacity.
     pub fn expire(&mut self, now: Duration) {
         let life = ABANDONED_AFTER.max(4 * self.message_life);
-        self.rounds.retain(|_, round| now <= round.last_request + life);
-        self.watched = self.rounds.values().map(|round| round.len).sum();
+        self.cycles.retain(|_, cycle| now <= cycle.last_request + life);
+        self.watched = self.cycles.values().map(|cycle| cycle.len).sum();
     }
 
-    /// Runs one phase for `key` in round `round` of leader `from`, and returns whether the key passes. For Watch and
+    /// Runs one phase for `key` in cycle `cycle` of leader `from`, and returns whether the key passes. For Watch and
     /// Forget, the caller must have checked that this server holds the leader's record or nothing, and no hint.
     pub fn step(
         &mut self,
         from: ServerIndex,
-        round: u64,
+        cycle: u64,
         phase: ForgetStep,
         key: &Bytes,
         now: Duration,
@@ -213,23 +213,23 @@ impl Watches {
         if self.given.contains(key) {
             return false;
         }
-        if self.rounds.get(&from).is_none_or(|known| known.number != round) {
+        if self.cycles.get(&from).is_none_or(|known| known.number != cycle) {
             if phase != ForgetStep::Watch {
-                // This server does not know the round, so it has no watch. Only Forget needs none.
+                // This server does not know the cycle, so it has no watch. Only Forget needs none.
                 return phase == ForgetStep::Forget;
             }
-            self.rounds.insert(from, WatchedRound::new(round, now));
+            self.cycles.insert(from, WatchedCycle::new(cycle, now));
             self.expire(now);
         }
-        let Some(round) = self.rounds.get_mut(&from) else { return false };
-        round.last_request = now;
+        let Some(cycle) = self.cycles.get_mut(&from) else { return false };
+        cycle.last_request = now;
         let digest = self.digester.digest(key);
         match phase {
             ForgetStep::Watch => {
-                self.watched -= usize::from(round.remove(digest));
+                self.watched -= usize::from(cycle.remove(digest));
                 let fits = self.watched < self.watched_max;
                 if fits {
-                    round.insert(digest);
+                    cycle.insert(digest);
                     self.watched += 1;
                 }
                 fits
@@ -238,27 +238,27 @@ impl Watches {
                 let older = self.under_way.count(key);
                 // Older operations may still send a value, so the wait for messages begins only when they have ended.
                 let confirm_at = if older == 0 { Some(now + self.message_life) } else { None };
-                let is_watched = round.confirm_at(digest, confirm_at);
+                let is_watched = cycle.confirm_at(digest, confirm_at);
                 if is_watched && older > 0 {
                     self.last += 1;
                     self.last_fence = self.last;
-                    round.draining.insert(digest, Fence { number: self.last, older });
+                    cycle.draining.insert(digest, Fence { number: self.last, older });
                 }
                 is_watched
             }
             ForgetStep::Confirm => {
-                let at_ms = round.get(digest).and_then(|watch| watch.confirm_at_ms);
-                at_ms.is_some_and(|at_ms| now >= round.began + Duration::from_millis(at_ms.get().into()))
+                let at_ms = cycle.get(digest).and_then(|watch| watch.confirm_at_ms);
+                at_ms.is_some_and(|at_ms| now >= cycle.began + Duration::from_millis(at_ms.get().into()))
             }
             ForgetStep::Forget => {
-                self.watched -= usize::from(round.remove(digest));
+                self.watched -= usize::from(cycle.remove(digest));
                 true
             }
         }
     }
 }
 
-impl WatchedRound {
+impl WatchedCycle {
     fn new(number: u64, now: Duration) -> Self {
         let shards = vec![HashTable::new(); SHARDS];
         Self { number, began: now, last_request: now, shards, len: 0, draining: BTreeMap::new() }

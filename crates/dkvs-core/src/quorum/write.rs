@@ -17,7 +17,7 @@
 //! A put without a context is *blind*: it replaces every value acknowledged before it. An owner may hold such a value
 //! that the coordinator has never seen. That owner keeps it as a sibling, and reports its dot in the acknowledgement.
 //! Once W owners hold the record, the coordinator makes a second event, which replaces the first one and all reported
-//! values. A second *round* of replication sends the new record, and only then is the client answered.
+//! values. A second *pass* of replication sends the new record, and only then is the client answered.
 //!
 //! # Other datacenters
 //! The record is sent once to each other datacenter of the put's scope. One owner there, the *relay*, forwards it to
@@ -32,7 +32,7 @@
 //!   record is its own copy, or is in a hint from the start. For an owner behind a relay, the relay is responsible.
 //! - There is at most one second event, and none after the client was answered.
 //!
-//! Values reported in the second round are concurrent with the put, so they remain as siblings.
+//! Values reported in the second pass are concurrent with the put, so they remain as siblings.
 
 use smallvec::SmallVec;
 
@@ -73,7 +73,7 @@ pub struct Write<E> {
     needed: Needed,
     coordinator: ServerIndex,
     slots: Slots,
-    /// The slots before anybody was asked. The second round begins with them.
+    /// The slots before anybody was asked. The second pass begins with them.
     slots_at_start: Slots,
     /// Each owner's state, sorted by server index. There are too few owners to justify a map.
     owners: Owners<E>,
@@ -91,7 +91,7 @@ pub struct Write<E> {
 
 type Owners<E> = SmallVec<[(ServerIndex, Owner<E>); 3]>;
 
-/// One owner's state in this round.
+/// One owner's state in this pass.
 #[derive(Clone, Debug)]
 struct Owner<E> {
     answer: Answer<E>,
@@ -133,7 +133,7 @@ impl<E> Write<E> {
         }
     }
 
-    /// The owners at the start of a round. The coordinator has the record already, so it counts as asked.
+    /// The owners at the start of a pass. The coordinator has the record already, so it counts as asked.
     fn nobody_asked(slots: &Slots, coordinator: ServerIndex) -> Owners<E> {
         let owner = |owner| Owner {
             answer: Answer::Waiting,
@@ -206,8 +206,8 @@ impl<E> Write<E> {
         self.slots.stand_in_failed(owner, server);
     }
 
-    /// Starts the second round, with the record of the second event. All owners are asked again, and the own copy
-    /// counts once the new commit is done. The caller must have dropped the calls of the first round.
+    /// Starts the second pass, with the record of the second event. All owners are asked again, and the own copy
+    /// counts once the new commit is done. The caller must have dropped the calls of the first pass.
     pub fn second_event_made(&mut self) {
         self.slots = self.slots_at_start.clone();
         self.owners = Self::nobody_asked(&self.slots, self.coordinator);
@@ -392,7 +392,7 @@ impl<E> Write<E> {
         if progress == Progress::Pending && is_lost { Progress::Unreachable } else { progress }
     }
 
-    /// Whether the put needs a second event that has not been made. This round's copies then do not count.
+    /// Whether the put needs a second event that has not been made. This pass's copies then do not count.
     fn lacks_second_event(&self) -> bool {
         match self.second_event {
             SecondEvent::Possible => {
@@ -404,7 +404,7 @@ impl<E> Write<E> {
         }
     }
 
-    /// Whether this round has W copies, regardless of a second event.
+    /// Whether this pass has W copies, regardless of a second event.
     fn counted(&self) -> Progress {
         self.slots.progress(self.needed, |owner| answer_of(&self.owners, owner))
     }

@@ -117,9 +117,9 @@ fn walk(nodes: &[Node], servers: usize) -> Vec<ServerIndex> {
 struct Zones {
     /// For each server of the ring, the first member of its zone.
     firsts: Vec<usize>,
-    /// Where each round begins in a preference list: round `i` takes the `i`-th server of each zone. The positions are
+    /// Where each pass begins in a preference list: pass `i` takes the `i`-th server of each zone. The positions are
     /// the same in all lists.
-    round_starts: Vec<usize>,
+    pass_starts: Vec<usize>,
     /// For each server of the ring, the position of its datacenter.
     datacenters: Vec<usize>,
     /// The copies of each datacenter.
@@ -141,10 +141,9 @@ impl Zones {
                 named.iter().position(|it| entry.datacenter() == Some(&it.name)).unwrap_or(0);
             sizes[first] += 1;
         }
-        let rounds = 0..sizes.iter().copied().max().unwrap_or(0);
-        let round_starts =
-            rounds.map(|round: usize| sizes.iter().map(|&size| round.min(size)).sum()).collect();
-        Self { firsts, round_starts, datacenters, copies: named.iter().map(|it| it.copies).collect() }
+        let passes = 0..sizes.iter().copied().max().unwrap_or(0);
+        let pass_starts = passes.map(|pass: usize| sizes.iter().map(|&size| pass.min(size)).sum()).collect();
+        Self { firsts, pass_starts, datacenters, copies: named.iter().map(|it| it.copies).collect() }
     }
 
     /// Appends the first `len` servers of a walk's preference list to `lists`.
@@ -175,16 +174,16 @@ impl Zones {
         let start = lists.len();
         lists.extend_from_slice(&walk[..len]);
         // If each zone has only one server, the walk is in order already.
-        if self.round_starts.len() == 1 {
+        if self.pass_starts.len() == 1 {
             return;
         }
         let mut met = vec![0; walk.len()];
-        let mut next = self.round_starts.clone();
+        let mut next = self.pass_starts.clone();
         let placed = walk.iter().map(|&server| {
-            let round = &mut met[self.firsts[server.as_usize()]];
-            let index = next[*round];
-            next[*round] += 1;
-            *round += 1;
+            let pass = &mut met[self.firsts[server.as_usize()]];
+            let index = next[*pass];
+            next[*pass] += 1;
+            *pass += 1;
             (index, server)
         });
         for (index, server) in placed.filter(|(index, _)| *index < len).take(len) {

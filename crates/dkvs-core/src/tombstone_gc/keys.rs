@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use bytes::Bytes;
 use hashbrown::HashTable;
 
-/// Hash tables per round. Sharding bounds the pause when a table grows and rehashes.
+/// Hash tables per cycle. Sharding bounds the pause when a table grows and rehashes.
 pub(super) const SHARDS: usize = 256;
 
 /// Identifies a key in a watch. Two keys with the same digest would share a watch, so the digest has 128 bits.
