@@ -6,7 +6,7 @@
 //!     ^                    └─ changed ────> commit, if the register still has that version ──> done
 //!     └───────────────────────────────────────── otherwise ──┘
 //! ```
-//! Each round is an *attempt*. The result stays in the client until the commit is decided, so a transaction
+//! Each pass is an *attempt*. The result stays in the client until the commit is decided, so a transaction
 //! takes effect only once, however long its result. The copy, a
 //! [`RegisterSnapshot`](crate::register::RegisterSnapshot), comes from one of three sources:
 //!

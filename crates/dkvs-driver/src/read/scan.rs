@@ -130,7 +130,7 @@ impl QuorumScan<'_> {
 
     fn no_quorum<T>(&self, mut progress: ScanProgress<T>, start: Instant) -> Error {
         if self.with_values {
-            // The report lists the successful answers of all rounds before the failures.
+            // The report lists the successful answers of all attempts before the failures.
             progress.replies.sort_by_key(|(_, reply)| reply.is_err());
         }
         let reports = progress

@@ -40,7 +40,7 @@ use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
 /// The pause after all owners have failed, or while a long script or transaction has reserved the register.
-const ROUND_PAUSE: Duration = Duration::from_millis(20);
+const LONG_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause before the same proposer is asked again, or after two redirections in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
@@ -175,7 +175,7 @@ impl Operation for Submission<'_> {
             if !attempts.maybe_done && attempts.error().kind() == ErrorKind::DiskFull {
                 break;
             }
-            pause(ROUND_PAUSE, attempts).await;
+            pause(LONG_RETRY_PAUSE, attempts).await;
             self.route = self.register.route(self.register.driver.snapshot(), None);
             self.allow_for_busy_owners(attempts);
         }
@@ -271,7 +271,7 @@ impl Submission<'_> {
                     return Attempt::Failed(attempts.error());
                 }
                 self.route.next = Some(owner);
-                pause(ROUND_PAUSE, attempts).await;
+                pause(LONG_RETRY_PAUSE, attempts).await;
             }
             Ok(Outcome::Elsewhere(other))
                 if self.route.snapshot.knows(other) && !self.route.passed_over.contains(&other) =>

@@ -71,7 +71,7 @@ pub enum Ask {
     Repair(Compare),
     /// A phase of tombstone GC.
     Reap {
-        /// The number of the sender's *round*, one pass through all phases. It starts at a random number and counts up.
+        /// The number of the sender's pass through all phases. It starts at a random number and counts up.
         round: u64,
         /// The phase.
         step: ForgetStep,

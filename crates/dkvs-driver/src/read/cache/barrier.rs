@@ -92,7 +92,7 @@ impl Driver {
     }
 
     fn send_barriers_soon(&self) {
-        let take = |driver: &Self| driver.with_cache(ReadCache::take_round).unwrap_or_default();
+        let take = |driver: &Self| driver.with_cache(ReadCache::take_batch).unwrap_or_default();
         self.send_soon(QuorumKind::Read, take, Self::send_barrier);
     }
 

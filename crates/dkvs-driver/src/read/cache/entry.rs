@@ -153,7 +153,7 @@ impl Hit {
 
 impl std::fmt::Debug for Hit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Hit in round {}", self.round)
+        write!(f, "Hit in batch {}", self.round)
     }
 }
 

@@ -1,5 +1,5 @@
 //! A *feed* tracks the changes that one owner has reported, from some moment on and without a gap. The cache requests
-//! them by *barriers*. Those that it sends together form a numbered *round*.
+//! them by *barriers*. Those that it sends together form a numbered *batch*.
 //!
 //! Several barriers may be under way, so that no read waits for more than one round trip. Their answers may overlap,
 //! and arrive in any order.
@@ -22,17 +22,17 @@ pub(super) struct Feed {
     began: u64,
     /// All changes up to here are applied. `None` until a barrier is answered.
     cursor: Option<ChangeCursor>,
-    /// The latest round that was answered, and the latest that was late.
+    /// The latest batch that was answered, and the latest that was late.
     passed: u64,
     late: u64,
-    /// The owner's clocks for quorum keys and for registers, as of the round `passed`.
+    /// The owner's clocks for quorum keys and for registers, as of the batch `passed`.
     quorum_time: Option<WallMs>,
     register_time: Option<WallMs>,
     /// Whether the last answer had too many changes for a datagram.
     was_long: bool,
     /// Counts the gets that wait for the next barrier, which reports them to the owner.
     gets: CachedGets,
-    /// The reads that wait, each with its round.
+    /// The reads that wait, each with its batch.
     waiting: Vec<(u64, Waker)>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct SentBarrier {
     /// The cached gets that wait for this barrier. The owner adds them to its metrics.
     pub(crate) stands_for: CachedGets,
     pub(crate) expects_long_answer: bool,
-    round: u64,
+    batch: u64,
     feed_began: u64,
 }
 
@@ -68,9 +68,9 @@ impl Feed {
         self.cursor.is_some() && self.began < since
     }
 
-    /// Whether a barrier of this round or of a later one is answered.
-    pub(super) fn has_passed(&self, round: u64) -> bool {
-        self.passed >= round
+    /// Whether a barrier of this batch or of a later one is answered.
+    pub(super) fn has_passed(&self, batch: u64) -> bool {
+        self.passed >= batch
     }
 
     pub(super) fn is_late(&self) -> bool {
@@ -83,11 +83,11 @@ impl Feed {
         if entry.is_register { self.register_time } else { self.quorum_time }
     }
 
-    pub(super) fn poll_round(&mut self, round: u64, cx: &Context<'_>) -> Poll<()> {
-        if self.has_passed(round) || self.late >= round {
+    pub(super) fn poll_batch(&mut self, batch: u64, cx: &Context<'_>) -> Poll<()> {
+        if self.has_passed(batch) || self.late >= batch {
             return Poll::Ready(());
         }
-        self.waiting.push((round, cx.waker().clone()));
+        self.waiting.push((batch, cx.waker().clone()));
         Poll::Pending
     }
 
@@ -99,14 +99,14 @@ impl Feed {
         }
     }
 
-    pub(super) fn send(&mut self, snapshot: &Arc<Snapshot>, owner: ServerIndex, round: u64) -> SentBarrier {
+    pub(super) fn send(&mut self, snapshot: &Arc<Snapshot>, owner: ServerIndex, batch: u64) -> SentBarrier {
         SentBarrier {
             snapshot: snapshot.clone(),
             owner,
             since: self.cursor,
             stands_for: std::mem::take(&mut self.gets),
             expects_long_answer: self.was_long,
-            round,
+            batch,
             feed_began: self.began,
         }
     }
@@ -132,22 +132,22 @@ impl Feed {
         if self.cursor.is_none_or(|cursor| cursor.count < answer.cursor.count) {
             self.cursor = Some(answer.cursor);
         }
-        if !self.has_passed(sent.round) {
-            self.passed = sent.round;
+        if !self.has_passed(sent.batch) {
+            self.passed = sent.batch;
             self.quorum_time = Some(answer.quorum_time);
             self.register_time = answer.register_time;
             self.was_long = answer.changed.as_ref().is_some_and(|changed| changed.len() > SHORT_CHANGES_MAX);
-            self.wake_up_to(sent.round);
+            self.wake_up_to(sent.batch);
         }
     }
 
     pub(super) fn note_late(&mut self, sent: &SentBarrier) {
-        self.late = self.late.max(sent.round);
-        self.wake_up_to(sent.round);
+        self.late = self.late.max(sent.batch);
+        self.wake_up_to(sent.batch);
     }
 
     fn wake_up_to(&mut self, last: u64) {
-        self.waiting.extract_if(.., |(round, _)| *round <= last).for_each(|(_, waker)| waker.wake());
+        self.waiting.extract_if(.., |(batch, _)| *batch <= last).for_each(|(_, waker)| waker.wake());
     }
 }
 

@@ -76,9 +76,9 @@ pub(crate) struct ReadCache {
     feeds: Vec<Feed>,
     /// A logical clock, which orders the beginnings of fills and of feeds.
     clock: u64,
-    /// The number of the next *round*: the barriers that are sent together.
+    /// The number of the next *batch*: the barriers that are sent together.
     round: u64,
-    /// The owners that get a barrier in the next round.
+    /// The owners that get a barrier in the next batch.
     wanted: Vec<ServerIndex>,
     has_sender: bool,
     /// When the last barrier was answered. Reads use this as the current time, which saves a call to the clock.
@@ -109,7 +109,7 @@ impl ReadCache {
         !self.feeds.is_empty() && !self.payoff.is_paused()
     }
 
-    /// Looks a key up, and adds the owners of its entry to the next round of barriers.
+    /// Looks a key up, and adds the owners of its entry to the next batch of barriers.
     pub(crate) fn find(&mut self, key: CacheKey<'_>) -> Option<Hit> {
         if !self.is_active() {
             return None;
@@ -137,7 +137,7 @@ impl ReadCache {
         }
         // The farthest owner comes first, so that the read is usually woken only once.
         for owner in hit.entry.owners.iter().rev() {
-            std::task::ready!(self.feeds[owner.as_usize()].poll_round(hit.round, cx));
+            std::task::ready!(self.feeds[owner.as_usize()].poll_batch(hit.round, cx));
         }
         Poll::Ready(())
     }
@@ -278,17 +278,17 @@ impl ReadCache {
         self.snapshot = snapshot;
     }
 
-    /// Returns true once for each round: the caller then spawns a task that calls [`take_round`](Self::take_round).
+    /// Returns true once for each batch: the caller then spawns a task that calls [`take_batch`](Self::take_batch).
     pub(crate) fn needs_sender(&mut self) -> bool {
         !self.wanted.is_empty() && !std::mem::replace(&mut self.has_sender, true)
     }
 
     /// The barriers to send. Reads that arrive from now on wait for the next ones.
-    pub(crate) fn take_round(&mut self) -> Vec<SentBarrier> {
-        let round = self.round;
+    pub(crate) fn take_batch(&mut self) -> Vec<SentBarrier> {
+        let batch = self.round;
         self.round += 1;
         self.has_sender = false;
-        let barrier = |owner: ServerIndex| self.feeds[owner.as_usize()].send(&self.snapshot, owner, round);
+        let barrier = |owner: ServerIndex| self.feeds[owner.as_usize()].send(&self.snapshot, owner, batch);
         self.wanted.drain(..).map(barrier).collect()
     }
 
