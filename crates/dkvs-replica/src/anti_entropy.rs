@@ -8,9 +8,9 @@
 //!   Sum      of the next 1,024 entries    ──> Same              skips the equal parts of a large partition
 //!   Done                                  ──> Done              all is on disk; the next peer may begin
 //! ```
-//! A *round* is one such exchange, which each server periodically begins with each peer. Two peers that own a partition
-//! together with this server never descend the tree at the same time, or both would send its records. Any peer may
-//! compare the root at any time. Peers in other datacenters stagger their own rounds.
+//! Each server periodically begins such an exchange with each peer. Two peers that own a partition together with this
+//! server never descend the tree at the same time, or both would send its records. Any peer may compare the root at any
+//! time. Peers in other datacenters stagger their own exchanges.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ pub struct Pair {
     pub differing: Cell<usize>,
     /// Records sent or received since startup.
     pub moved: Cell<u64>,
-    /// Whether a full round has completed on this ring. If so, the peer has synced all earlier data of this server.
+    /// Whether a full exchange has completed on this ring. If so, the peer has synced all earlier data of this server.
     pub is_settled: Cell<bool>,
     /// Whether the peer is in another datacenter, and records of this kind are sent to only one owner there, which
     /// forwards them. Always false for registers.
@@ -79,7 +79,7 @@ pub struct AntiEntropy {
     pub keyspace: Keyspace,
     /// The state for each server, in ring order. The entry for this server itself shares no partitions.
     pairs: Vec<Pair>,
-    /// Time between rounds with one peer; zero disables them.
+    /// Time between exchanges with one peer; zero disables them.
     pub interval: Duration,
     /// The peers whose exchanges are in progress, and when each times out.
     exchanges: RefCell<BTreeMap<ServerIndex, Instant>>,
@@ -120,7 +120,7 @@ impl AntiEntropy {
 
     /// Grants or renews an exchange, unless another peer is exchanging one of the same partitions.
     fn admit(&self, from: ServerIndex) -> bool {
-        // Peers in other datacenters stagger their rounds themselves, so they need no grant.
+        // Peers in other datacenters stagger their exchanges themselves, so they need no grant.
         if self.with(from).is_far {
             return true;
         }

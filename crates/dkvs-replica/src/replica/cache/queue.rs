@@ -44,12 +44,12 @@ mod tests {
     fn entries_leave_in_the_order_in_which_they_came() {
         let mut queue = Queue::new();
         let (mut expected, mut next) = (0, 0);
-        for round in 0..10 {
-            (0..round * 500).for_each(|_| {
+        for pass in 0..10 {
+            (0..pass * 500).for_each(|_| {
                 queue.push_back(next);
                 next += 1;
             });
-            for _ in 0..round * 400 {
+            for _ in 0..pass * 400 {
                 assert_eq!(queue.pop_front(), Some(expected));
                 expected += 1;
             }

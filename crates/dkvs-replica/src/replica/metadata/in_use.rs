@@ -1,7 +1,7 @@
 //! Tracks the keys that operations are using, and the keys that tombstone GC watches.
 //!
 //! [`dkvs_core::tombstone_gc`] has the rules. This module adds the clock and a guard for each operation. A *watch* on a
-//! deleted key ends with any change of that key, and the key then stays out of the current *round* of GC.
+//! deleted key ends with any change of that key, and the key then stays out of the current *cycle* of GC.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -53,7 +53,7 @@ impl InUse {
         &self.gauge
     }
 
-    /// Drops abandoned rounds; see [`Watches::expire`].
+    /// Drops abandoned cycles; see [`Watches::expire`].
     pub fn expire(&self) {
         let watches = &mut *self.watches.borrow_mut();
         watches.expire(self.now());
@@ -83,9 +83,9 @@ impl InUse {
     }
 
     /// Runs a GC phase for a key; see [`Watches::step`].
-    pub(crate) fn run_phase(&self, from: ServerIndex, round: u64, phase: ForgetStep, key: &Bytes) -> bool {
+    pub(crate) fn run_phase(&self, from: ServerIndex, cycle: u64, phase: ForgetStep, key: &Bytes) -> bool {
         let watches = &mut *self.watches.borrow_mut();
-        let passes = watches.step(from, round, phase, key, self.now());
+        let passes = watches.step(from, cycle, phase, key, self.now());
         self.gauge.set(watches.watched());
         if phase == ForgetStep::Watch && !passes && self.gauge.is_full() {
             self.gauge.was_full();

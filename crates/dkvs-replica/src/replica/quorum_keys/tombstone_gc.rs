@@ -1,7 +1,7 @@
 //! The replica's part in tombstone GC: lists deleted keys, and runs the phases of [`dkvs_core::tombstone_gc`] in
 //! batches.
 //!
-//! A key's first owner leads a *round*, in which all servers prove that they have no older value. In the phase Watch, a
+//! A key's first owner leads a *cycle*, in which all servers prove that they have no older value. In the phase Watch, a
 //! server begins to *watch* the key for changes. Fence and Confirm check that it has not changed, and Forget removes
 //! the tombstone. A key *passes* a phase if the check succeeds on this server.
 //!
@@ -28,7 +28,7 @@ use crate::kind::RecordKind;
 use crate::replica::runs::visit::Pacing;
 use crate::replica::{Replica, ReplicaError};
 
-/// A batch arrives in one message. Its chunks are throttled for at most this long in all, because the round's leader
+/// A batch arrives in one message. Its chunks are throttled for at most this long in all, because the cycle's leader
 /// waits only a second for the answer.
 const SPACED_MAX: Duration = Duration::from_millis(400);
 
@@ -80,7 +80,7 @@ impl Replica {
         Ok((deleted.collect(), next))
     }
 
-    /// Runs a GC phase for `keys` in a round of server `from`. Returns the indices of the keys that pass, in order.
+    /// Runs a GC phase for `keys` in a cycle of server `from`. Returns the indices of the keys that pass, in order.
     ///
     /// # Errors
     /// When an entry cannot be read, or `check` fails. The caller's `check` runs after each wait, before the next key,
@@ -88,7 +88,7 @@ impl Replica {
     pub async fn gc_step(
         self: &Rc<Self>,
         from: ServerIndex,
-        round: u64,
+        cycle: u64,
         phase: ForgetStep,
         keys: &[ReapKey],
         check: impl Fn() -> Result<(), ReplicaError>,
@@ -104,7 +104,7 @@ impl Replica {
                     let piece = async {
                         check()?;
                         for (asked, passes) in keys.iter().zip(passes) {
-                            *passes = self.in_use.run_phase(from, round, phase, &asked.key);
+                            *passes = self.in_use.run_phase(from, cycle, phase, &asked.key);
                         }
                         Ok::<_, ReplicaError>(())
                     };
@@ -116,7 +116,7 @@ impl Replica {
                 let passes = Cell::from_mut(&mut passes[..]).as_slice_of_cells();
                 let run_phase = |index: usize| {
                     check()?;
-                    passes[index].set(self.forget_step(from, round, phase, &keys[index], long_ago));
+                    passes[index].set(self.forget_step(from, cycle, phase, &keys[index], long_ago));
                     Ok(())
                 };
                 self.visit_with_hints(keys, latest, &run_phase).await?;
@@ -155,7 +155,7 @@ impl Replica {
     pub(crate) fn forget_step(
         &self,
         from: ServerIndex,
-        round: u64,
+        cycle: u64,
         phase: ForgetStep,
         ReapKey { key, hash }: &ReapKey,
         long_ago: WallMs,
@@ -167,7 +167,7 @@ impl Replica {
         if !(stored.is_nothing() || is_same) || state.hints.has(key) {
             return false;
         }
-        if !self.in_use.run_phase(from, round, phase, key) {
+        if !self.in_use.run_phase(from, cycle, phase, key) {
             return false;
         }
         if phase == ForgetStep::Forget && is_same {

@@ -65,8 +65,8 @@ impl Replica {
         let read =
             self.read(move |contents| scan_run(contents, RecordKind::QuorumKey, after, until, len, record));
         let Some(Scanned { entries, end }) = self.pieces.next(read).await? else { return Ok(None) };
-        // The keys were not marked as in use during the read. That is safe only because a round of tombstone GC takes
-        // longer than the read, and marking them now drops them from any round that began in the meantime.
+        // The keys were not marked as in use during the read. That is safe only because a cycle of tombstone GC takes
+        // longer than the read, and marking them now drops them from any cycle that began in the meantime.
         if began.elapsed() >= self.config.message_life {
             return Ok(None);
         }

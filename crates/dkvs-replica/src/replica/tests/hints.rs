@@ -162,7 +162,7 @@ fn events_in_a_hint_replace_what_is_kept_and_leave_this_server_s_own_record_alon
     });
 }
 
-/// The owner came back between the two rounds of a put without a context.
+/// The owner came back between the two events of a put without a context.
 #[test]
 fn a_second_event_is_made_even_if_the_hint_of_the_first_was_delivered() {
     play(async {
