@@ -32,7 +32,7 @@ impl Gauge {
     /// A gauge at 0.
     #[must_use]
     pub fn new(limit: usize) -> Self {
-        let limit = to_u64(limit);
+        let limit = limit as u64;
         Self { limit, now: AtomicU64::new(0), peak: AtomicU64::new(0), full: AtomicU64::new(0) }
     }
 
@@ -44,7 +44,7 @@ impl Gauge {
 
     /// Sets the current level.
     pub fn set(&self, now: usize) {
-        self.now.store(to_u64(now), Ordering::Relaxed);
+        self.now.store(now as u64, Ordering::Relaxed);
         self.rose_to(now);
     }
 
@@ -68,15 +68,11 @@ impl Gauge {
 
     /// Raises the peak. New peaks are rare, so the common case is a plain load.
     pub(crate) fn rose_to(&self, now: usize) {
-        let now = to_u64(now);
+        let now = now as u64;
         if now > self.peak.load(Ordering::Relaxed) {
             self.peak.fetch_max(now, Ordering::Relaxed);
         }
     }
-}
-
-fn to_u64(amount: usize) -> u64 {
-    u64::try_from(amount).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -130,6 +130,18 @@ impl Metric {
         Self { name, help, labels: Vec::new(), value }
     }
 
+    /// A gauge with a whole number.
+    #[must_use]
+    pub fn gauge(name: &'static str, help: &'static str, level: u64) -> Self {
+        Self::new(name, help, Value::Gauge(to_f64(level)))
+    }
+
+    /// A counter of events.
+    #[must_use]
+    pub fn counter(name: &'static str, help: &'static str, events: &AtomicU64) -> Self {
+        Self::new(name, help, Value::count(events))
+    }
+
     /// Adds a label.
     #[must_use]
     pub fn label(mut self, name: &'static str, value: impl Into<String>) -> Self {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use dkvs_metrics::{Metric, Value, to_f64};
+use dkvs_metrics::Metric;
 
 #[derive(Debug, Default)]
 pub(crate) struct MembershipMetrics {
@@ -14,15 +14,14 @@ pub(crate) struct MembershipMetrics {
 
 impl MembershipMetrics {
     pub(crate) fn list(&self) -> [Metric; 3] {
-        let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
         [
-            gauge("epoch", "Counts the changes of servers.", self.epoch.load(Ordering::Relaxed)),
-            gauge(
+            Metric::gauge("epoch", "Counts the changes of servers.", self.epoch.load(Ordering::Relaxed)),
+            Metric::gauge(
                 "servers_changing",
                 "Whether servers come or go at the moment: 1 or 0.",
                 u64::from(self.is_changing.load(Ordering::Relaxed)),
             ),
-            gauge(
+            Metric::gauge(
                 "change_partitions_left",
                 "Partitions that this server has to copy to new owners before the change can end.",
                 self.to_compare.load(Ordering::Relaxed),

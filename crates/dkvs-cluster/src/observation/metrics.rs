@@ -82,46 +82,45 @@ impl Source for Metrics {
         metrics.extend(self.disk.iter().flat_map(|usage| disk_metrics(usage)));
         let Counters { received, sent, junk, greeted, unsent, overloaded, expired, .. } = &*self.network;
         let datagrams = |direction: &str, count| {
-            Metric::new("datagrams", "Datagrams that arrived and left.", Value::count(count))
+            Metric::counter("datagrams", "Datagrams that arrived and left.", count)
                 .label("direction", direction)
         };
         metrics.extend([datagrams("in", received), datagrams("out", sent)]);
         let reasons = [("junk", junk), ("unsent", unsent), ("overloaded", overloaded), ("expired", expired)];
         metrics.extend(reasons.into_iter().map(|(reason, count)| {
             let help = "Messages that had no effect. Their senders repeat them if they still need an answer.";
-            Metric::new("datagrams_dropped", help, Value::count(count)).label("reason", reason)
+            Metric::counter("datagrams_dropped", help, count).label("reason", reason)
         }));
-        metrics.push(Metric::new(
+        metrics.push(Metric::counter(
             "handshakes",
             "Handshakes that callers began. Each caller begins one when it starts and one every half minute.",
-            Value::count(greeted),
+            greeted,
         ));
-        metrics.push(Metric::new(
+        metrics.push(Metric::counter(
             "retransmissions",
             "Requests to other servers that were sent again.",
-            Value::count(&self.network.retransmitted),
+            &self.network.retransmitted,
         ));
         let help =
             "Answers that asked their callers to slow down, because requests waited in the admission queue.";
-        metrics.push(Metric::new("busy_answers", help, Value::count(&self.network.busy)));
+        metrics.push(Metric::counter("busy_answers", help, &self.network.busy));
         let help =
             "Read barriers that were answered. Each confirms any number of reads from a front end's cache.";
-        metrics.push(Metric::new("read_barriers", help, Value::count(&self.read_barriers)));
+        metrics.push(Metric::counter("read_barriers", help, &self.read_barriers));
         let help = "Read barriers whose answer was that everything may have changed.";
-        metrics.push(Metric::new("read_barrier_resets", help, Value::count(&self.read_barrier_resets)));
+        metrics.push(Metric::counter("read_barrier_resets", help, &self.read_barrier_resets));
         metrics.push(Metric::new(
             "turn_duration_seconds",
             "Time of a tick of the server's event loop. All requests wait during a tick.",
             self.network.ticks_us.value(US),
         ));
-        let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
         metrics.extend([
-            gauge(
+            Metric::gauge(
                 "gc_watched_keys",
                 "Deleted keys in the present rounds of tombstone GC.",
                 self.gc_watched.level("").now,
             ),
-            gauge(
+            Metric::gauge(
                 "watched_keys",
                 "Keys that clients watch here, once for each client.",
                 self.watches.keys.level("").now,
@@ -142,7 +141,7 @@ impl Source for Metrics {
         }));
         metrics.extend(self.health.lock().certificate_expires.map(|time| {
             let help = "When the certificate of the process expires, in seconds since 1970.";
-            gauge("certificate_expiry_timestamp_seconds", help, time / 1_000)
+            Metric::gauge("certificate_expiry_timestamp_seconds", help, time / 1_000)
         }));
         metrics
     }
@@ -193,11 +192,7 @@ fn disk_metrics(Usage { disk_bytes, reserved_bytes, stalls, stalled_us }: &Usage
             "Free bytes that are kept for flushes and compactions.",
             Value::Gauge(read(reserved_bytes)),
         ),
-        Metric::new(
-            "write_stalls",
-            "Commits that were delayed because the disk was behind.",
-            Value::count(stalls),
-        ),
+        Metric::counter("write_stalls", "Commits that were delayed because the disk was behind.", stalls),
         Metric::new(
             "write_stall_seconds",
             "Time for which commits were delayed because the disk was behind.",

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use dkvs_metrics::{Metric, Value, to_f64};
+use dkvs_metrics::Metric;
 
 #[derive(Debug, Default)]
 pub(crate) struct EvictionMetrics {
@@ -39,16 +39,19 @@ impl EvictionMetrics {
     }
 
     pub(crate) fn list(&self) -> [Metric; 4] {
-        let gauge = |name, help, number| Metric::new(name, help, Value::Gauge(to_f64(number)));
         [
-            Metric::new(
+            Metric::counter(
                 "evicted_keys",
                 "Keys that this server has evicted, at all their owners.",
-                Value::count(&self.evicted),
+                &self.evicted,
             ),
-            gauge("eviction_budget_bytes", "The budget of the caches; 0 without eviction.", self.bytes_max),
-            gauge("eviction_used_bytes", "The live bytes of the caches.", self.bytes.load(Relaxed)),
-            gauge(
+            Metric::gauge(
+                "eviction_budget_bytes",
+                "The budget of the caches; 0 without eviction.",
+                self.bytes_max,
+            ),
+            Metric::gauge("eviction_used_bytes", "The live bytes of the caches.", self.bytes.load(Relaxed)),
+            Metric::gauge(
                 "eviction_stuck",
                 "1 if values without a TTL alone exceed that budget.",
                 self.is_stuck.load(Relaxed).into(),
