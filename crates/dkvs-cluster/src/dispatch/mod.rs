@@ -73,7 +73,7 @@ pub(crate) struct Dispatcher {
     pub(crate) watches: Rc<Watches>,
     pub(crate) anti_entropy: PerKind<Rc<AntiEntropy>>,
     pub(crate) membership: Rc<Membership>,
-    pub(crate) status: Status,
+    pub(crate) status: Rc<Status>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -102,9 +102,10 @@ impl Dispatcher {
                     return reply.send(&Answer::Admin(AdminAnswer::Refused(refusal)));
                 }
                 let dispatcher = self.clone();
-                self.spawn(
-                    async move { reply.send(&Answer::Admin(dispatcher.status.answer(request).await)) },
-                );
+                self.spawn(async move {
+                    let answer = dispatcher.status.answer(request).await;
+                    reply.send(&Answer::Admin(answer.unwrap_or_else(AdminAnswer::Refused)));
+                });
             }
         }
     }

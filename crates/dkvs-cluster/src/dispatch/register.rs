@@ -18,6 +18,7 @@ use dkvs_replica::{RecordKind, ReplicaError};
 
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
+use crate::shared::owners::store_refusal;
 
 impl Dispatcher {
     pub(super) fn register(self: &Rc<Self>, from: ServerIndex, ask: RegisterAsk, reply: Responder) {
@@ -71,12 +72,7 @@ impl Dispatcher {
             RegisterAsk::Inherit { promise, floor } => {
                 let commit = replica.inherit(promise, floor);
                 self.confirm(reply, async move |dispatcher| {
-                    dispatcher
-                        .owners
-                        .replica
-                        .done(commit)
-                        .await
-                        .map_err(|error| ReplicaError::from(error).refusal())
+                    dispatcher.owners.replica.done(commit).await.map_err(store_refusal)
                 });
             }
             RegisterAsk::Erase(names) => {

@@ -23,6 +23,7 @@ use dkvs_replica::{Detail, Pacing, RecordKind, ReplicaError, WriteOptions};
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
 use crate::requests::key::check_key;
+use crate::shared::owners::store_refusal;
 
 impl Dispatcher {
     pub(super) fn check_listing(&self, ring: RingId, names: RunNames) -> Result<(), Refusal> {
@@ -182,7 +183,7 @@ impl Dispatcher {
             let replica = &dispatcher.owners.replica;
             let lacking = replica.lacking_registers(after, until, digests).await;
             dispatcher.registers.check().and_then(|()| replica.check_voting())?;
-            lacking.map(ReplicaAnswer::Lacks).map_err(|error| ReplicaError::from(error).refusal())
+            lacking.map(ReplicaAnswer::Lacks).map_err(store_refusal)
         });
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::numbering::Numbering;
-use dkvs_core::ring::servers::{NameError, ServerName};
+use dkvs_core::ring::servers::ServerName;
 use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{AdminAnswer, Change};
@@ -34,93 +34,71 @@ impl Membership {
     }
 
     /// Starts or redirects a membership change. A command without a goal aborts it.
-    pub(crate) async fn command(&self, Change { epoch, goal, lost }: Change) -> AdminAnswer {
-        let view = match self.seen(epoch) {
-            Ok(view) => view,
-            Err(refusal) => return AdminAnswer::Refused(refusal),
-        };
+    pub(crate) async fn command(&self, Change { epoch, goal, lost }: Change) -> Result<AdminAnswer, Refusal> {
+        let view = self.seen(epoch)?;
         let next = match goal {
-            None => view.aborted().map_err(|error| error.to_string()),
-            Some(goal) => match Layout::try_from(&goal) {
-                Ok(goal) => match names(&lost) {
-                    Ok(lost) => self.changed(&view, goal, lost).await,
-                    Err(reason) => Err(reason),
-                },
-                Err(reason) => Err(reason),
-            },
+            None => view.aborted().map_err(invalid)?,
+            Some(goal) => {
+                let goal = Layout::try_from(&goal).map_err(invalid)?;
+                self.changed(&view, goal, names(&lost)?).await.map_err(invalid)?
+            }
         };
         self.propose(&view, next).await
     }
 
     /// Proposes a view that recovers the registers: all servers vote again, with whatever states they hold.
-    pub(crate) async fn recover_registers(&self, epoch: u64) -> AdminAnswer {
-        let view = match self.seen(epoch) {
-            Ok(view) => view,
-            Err(refusal) => return AdminAnswer::Refused(refusal),
+    pub(crate) async fn recover_registers(&self, epoch: u64) -> Result<AdminAnswer, Refusal> {
+        let view = self.seen(epoch)?;
+        let Some(next) = view.with_registers_recovered() else {
+            return Err(invalid("the cluster has no registers, or they were recovered 63 times already"));
         };
-        let next = match view.with_registers_recovered() {
-            Some(next) => self.with_disks(&view, next, &BTreeSet::new()).await.map(|(next, _)| next),
-            None => Err("the cluster has no registers, or they were recovered 63 times already".into()),
-        };
+        let (next, _) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(invalid)?;
         self.propose(&view, next).await
     }
 
     /// Proposes a view that opens or closes the Redis databases 0 to 15.
-    pub(crate) async fn renumber(&self, epoch: u64, numbering: Numbering) -> AdminAnswer {
-        let view = match self.seen(epoch) {
-            Ok(view) => view,
-            Err(refusal) => return AdminAnswer::Refused(refusal),
+    pub(crate) async fn renumber(&self, epoch: u64, numbering: Numbering) -> Result<AdminAnswer, Refusal> {
+        let view = self.seen(epoch)?;
+        if view.features().numbering() == numbering {
+            return Ok(AdminAnswer::Changed { epoch: view.epoch });
+        }
+        let Some(next) = view.renumbered(numbering == Numbering::Bundles) else {
+            return Err(invalid(
+                "upgrade all servers first, and let a membership change end: see `cluster status`",
+            ));
         };
-        let next = match view.renumbered(numbering == Numbering::Bundles) {
-            _ if view.features().numbering() == numbering => Ok(View::clone(&view)),
-            Some(next) => self.with_disks(&view, next, &BTreeSet::new()).await.map(|(next, _)| next),
-            None => {
-                Err("upgrade all servers first, and let a membership change end: see `cluster status`".into())
-            }
-        };
+        let (next, _) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(invalid)?;
         self.propose(&view, next).await
     }
 
-    async fn propose(&self, view: &View, next: Result<View, String>) -> AdminAnswer {
-        let refused = |reason| AdminAnswer::Refused(Refusal::Invalid(reason));
-        let decided = match next {
-            Ok(next) if next == *view => Ok((true, view.epoch)),
-            Ok(next) => self.decide(next.clone()).await.map(|decided| (decided == next, decided.epoch)),
-            Err(reason) => return refused(reason),
-        };
-        match decided {
-            Ok((true, epoch)) => AdminAnswer::Changed { epoch },
-            Ok((false, epoch)) => refused(format!(
+    async fn propose(&self, view: &View, next: View) -> Result<AdminAnswer, Refusal> {
+        if next == *view {
+            return Ok(AdminAnswer::Changed { epoch: view.epoch });
+        }
+        match self.decide(next.clone()).await {
+            Ok(decided) if decided == next => Ok(AdminAnswer::Changed { epoch: decided.epoch }),
+            Ok(View { epoch, .. }) => Err(Refusal::Invalid(format!(
                 "another command came first, and has led to epoch {epoch}: look at `cluster status`"
-            )),
+            ))),
             Err(Undecided { agreed, voters }) => {
                 let count = |servers: usize| u16::try_from(servers).unwrap_or(u16::MAX);
-                AdminAnswer::Undecided { agreed: count(agreed), voters: count(voters) }
+                Ok(AdminAnswer::Undecided { agreed: count(agreed), voters: count(voters) })
             }
         }
     }
 
     /// Forces a view without the lost servers, bypassing Paxos. The survivors adopt it through gossip.
-    pub(crate) async fn recover(&self, epoch: u64, lost: &[NameReport]) -> AdminAnswer {
-        match self.try_recover(epoch, lost).await {
-            Ok(epoch) => AdminAnswer::Changed { epoch },
-            Err(refusal) => AdminAnswer::Refused(refusal),
-        }
-    }
-
-    async fn try_recover(&self, epoch: u64, lost: &[NameReport]) -> Result<u64, Refusal> {
+    pub(crate) async fn recover(&self, epoch: u64, lost: &[NameReport]) -> Result<AdminAnswer, Refusal> {
         let view = self.seen(epoch)?;
-        let lost = names(lost).map_err(Refusal::Invalid)?;
-        let next = view.recovered(&lost, BTreeMap::new());
-        let next = next.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let lost = names(lost)?;
+        let next = view.recovered(&lost, BTreeMap::new()).map_err(invalid)?;
         let if_serving = async |name| if self.serves(name).await { Some(name) } else { None };
         if let Some(name) = join_all_local(lost.iter().map(if_serving)).await.into_iter().flatten().next() {
             let reason =
                 format!("{name} still serves, and would go on as a second cluster: stop it, or keep it");
             return Err(Refusal::Invalid(reason));
         }
-        let (next, standings) =
-            self.with_disks(&view, next, &BTreeSet::new()).await.map_err(Refusal::Invalid)?;
+        let (next, standings) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(invalid)?;
         let newest = standings.values().map(|standing| standing.view.epoch).max().unwrap_or(epoch);
         if newest > view.epoch {
             let reason = format!("one of the servers knows epoch {newest} already: try again in a second");
@@ -135,7 +113,7 @@ impl Membership {
         }
         let epoch = next.epoch;
         self.views.learn(next).await.map_err(ReplicaError::refusal)?;
-        Ok(epoch)
+        Ok(AdminAnswer::Changed { epoch })
     }
 
     /// Computes the next view on the way to `goal`. Returns `view` itself if the command only replaces disks that were
@@ -177,7 +155,10 @@ impl Membership {
     }
 }
 
-fn names(reports: &[NameReport]) -> Result<BTreeSet<ServerName>, String> {
-    let name = |NameReport(name): &NameReport| name.parse().map_err(|error: NameError| error.to_string());
-    reports.iter().map(name).collect()
+fn names(reports: &[NameReport]) -> Result<BTreeSet<ServerName>, Refusal> {
+    reports.iter().map(|NameReport(name)| name.parse::<ServerName>().map_err(invalid)).collect()
+}
+
+fn invalid(reason: impl ToString) -> Refusal {
+    Refusal::Invalid(reason.to_string())
 }

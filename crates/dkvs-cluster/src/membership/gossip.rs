@@ -137,7 +137,7 @@ impl Membership {
             let joined = peers.ask(server, join, Instant::now() + ANSWER_MAX).await;
             // A peer that has adopted the view, and is on its proper disk, counts as up for the failure detector.
             if joined.is_ok() && !is_other_disk {
-                peers.learn(server, began, None);
+                peers.note_answer(server, began);
             }
             joined.map(drop).map_err(|reason| format!("{reason:?}"))
         } else {

@@ -9,12 +9,11 @@
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::CallOptions;
 use dkvs_net::join::join_all_local;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::{Answer, Request};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::disks::Standings;
 use super::{ANSWER_MAX, FINISH_POLL, Membership};
@@ -79,11 +78,7 @@ impl Membership {
         if server == peers.me {
             return Some(self.owners.replica.voting());
         }
-        let address = peers.addresses.current(server).ok()?;
-        let request = Request::Admin(AdminRequest::Registers);
-        match peers.endpoint.call(address, &request, CallOptions::until(Instant::now() + ANSWER_MAX)).await {
-            Ok(Answer::Admin(AdminAnswer::Registers(report))) => Some(report.voting),
-            Ok(_) | Err(_) => None,
-        }
+        let answer = peers.call(server, &Request::Admin(AdminRequest::Registers), ANSWER_MAX).await?;
+        if let Answer::Admin(AdminAnswer::Registers(report)) = answer { Some(report.voting) } else { None }
     }
 }

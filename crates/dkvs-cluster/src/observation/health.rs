@@ -36,9 +36,8 @@ use dkvs_proto::message::replica::Ask;
 use dkvs_storage::StoreError;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::config::ServerConfig;
-use crate::requests::register::{Largest, Registers};
-use crate::shared::cluster_clock::ClusterClock;
+use crate::observation::status::Status;
+use crate::requests::register::Largest;
 use crate::shared::exclusion::Exclusion;
 use crate::shared::owners::Owners;
 use crate::shared::peers::Peers;
@@ -90,14 +89,6 @@ impl Published {
     }
 }
 
-pub(crate) struct Monitor {
-    pub(crate) owners: Rc<Owners>,
-    pub(crate) config: Rc<ServerConfig>,
-    pub(crate) registers: Rc<Registers>,
-    pub(crate) published: Arc<Published>,
-    pub(crate) cluster_clock: Arc<ClusterClock>,
-}
-
 #[derive(Default)]
 struct Facts<'a> {
     /// Why this server refuses all work, if it does.
@@ -130,40 +121,40 @@ struct Facts<'a> {
     exposure: Option<Exposure>,
 }
 
-/// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
-pub(crate) async fn watch(monitor: impl Fn() -> Monitor) {
+/// Keeps the state current until dropped. `status` returns that of the current ring.
+pub(crate) async fn watch(status: impl Fn() -> Rc<Status>) {
     let ticks = async {
         loop {
-            monitor().check();
+            status().check_health();
             sleep(TICK).await;
         }
     };
     let probes = async {
-        let ping_interval = monitor().config.ping_interval;
+        let ping_interval = status().config.ping_interval;
         let mut due = Instant::now() + ping_interval;
         for round in 0.. {
             while Instant::now() < due {
                 sleep_until(due.min(Instant::now() + TICK)).await;
-                monitor().probe_tcp(None).await;
+                status().probe_tcp(None).await;
             }
-            monitor().probe_tcp(Some(round)).await;
+            status().probe_tcp(Some(round)).await;
             due = Instant::now() + ping_interval * PROBE_PINGS;
         }
     };
     let long_steps = async {
         loop {
             sleep(TICK).await;
-            monitor().ask_for_long_steps().await;
+            status().ask_for_long_steps().await;
         }
     };
     tokio::join!(biased; ticks, probes, long_steps);
 }
 
-impl Monitor {
+impl Status {
     /// Computes the state, publishes it, and logs a change.
-    pub(crate) fn check(&self) -> Health {
+    pub(crate) fn check_health(&self) -> Health {
         let Owners { peers, replica, .. } = &*self.owners;
-        let blocked = self.published.lock().tcp_blocked.clone();
+        let blocked = self.metrics.health.lock().tcp_blocked.clone();
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
         // A joining server briefly knows no cluster after it starts. That is not a fault.
         let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
@@ -180,19 +171,19 @@ impl Monitor {
             tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
             certificate_expires: (self.config.certificate_expires)(),
             now: (self.config.wall_clock)(),
-            clock_error_ms: self.cluster_clock.time().error_ms,
+            clock_error_ms: self.metrics.clock.time().error_ms,
             has_lost_votes: replica.voting() == Voting::No,
             is_unrepaired: replica.check_up_to_date().is_err(),
             overdue_witnesses: overdue_witnesses.iter().collect(),
-            long_step: self.published.lock().long_step.clone(),
+            long_step: self.metrics.health.lock().long_step.clone(),
             exposure: peers.exposure,
             is_behind: self.registers.is_behind(),
-            largest: self.registers.largest_collection(),
+            largest: self.metrics.registers.largest(),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
         };
         let health = facts.judge();
         let before = {
-            let mut findings = self.published.lock();
+            let mut findings = self.metrics.health.lock();
             findings.certificate_expires = facts.certificate_expires;
             findings.lags = self.owners.lag();
             findings.is_unsure = self.registers.is_unsure() || facts.is_filling || facts.is_behind;
@@ -209,7 +200,7 @@ impl Monitor {
         let answer = timeout(TICK, front_end(FrontEndAsk::LongSteps)).await;
         let steps = if let Ok(Some(FrontEndAnswer::LongSteps(steps))) = answer { steps } else { Vec::new() };
         let overdue = steps.into_iter().filter(LongStepReport::is_overdue);
-        self.published.lock().long_step = overdue.max_by_key(|step| step.age_ms);
+        self.metrics.health.lock().long_step = overdue.max_by_key(|step| step.age_ms);
     }
 
     /// Probes the peers that failed to connect or seem blocked, plus those that a periodic `round` selects. Probes run
@@ -219,7 +210,7 @@ impl Monitor {
         let visited = round.and_then(|round| peers.successors().nth(round % peers.ring.servers().len()));
         let is_due = |&server: &_| {
             peers.work(server).has_failed_to_connect.take()
-                || self.published.is_tcp_blocked(peers.name(server))
+                || self.metrics.health.is_tcp_blocked(peers.name(server))
                 || round.is_some() && peers.is_neighbor(server)
                 || Some(server) == visited
         };
@@ -230,7 +221,7 @@ impl Monitor {
             }
             let is_blocked = is_tcp_blocked(peers, server).await;
             let name = peers.name(server);
-            let blocked = &mut self.published.lock().tcp_blocked;
+            let blocked = &mut self.metrics.health.lock().tcp_blocked;
             blocked.retain(|other| other != name && peers.ring.servers().position(other).is_some());
             if is_blocked {
                 blocked.insert(name.clone());

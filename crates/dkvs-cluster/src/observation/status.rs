@@ -30,14 +30,13 @@ use crate::background::anti_entropy;
 use crate::config::ServerConfig;
 use crate::membership::Membership;
 use crate::observation::activity::Activity;
-use crate::observation::health::Monitor;
 use crate::observation::metrics::Metrics;
 use crate::requests::register::{Registers, check_name};
 use crate::shared::datacenters::stagger::ALL_AFTER;
 use crate::shared::exclusion::Exclusion;
 use crate::shared::kind::all_totals;
 use crate::shared::millis::ms;
-use crate::shared::owners::Owners;
+use crate::shared::owners::{Owners, store_refusal};
 
 pub(crate) struct Status {
     pub(crate) owners: Rc<Owners>,
@@ -53,90 +52,66 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
-        match request {
+    pub(crate) async fn answer(&self, request: AdminRequest) -> Result<AdminAnswer, Refusal> {
+        let Owners { peers, replica, .. } = &*self.owners;
+        Ok(match request {
             AdminRequest::Lag => AdminAnswer::Lag(self.owners.lag()),
             AdminRequest::Activity => self.activity.answer(&self.config).await,
-            AdminRequest::DiskCapacity => AdminAnswer::DiskCapacity(self.owners.replica.disk_capacity()),
+            AdminRequest::DiskCapacity => AdminAnswer::DiskCapacity(replica.disk_capacity()),
             AdminRequest::Memory => AdminAnswer::Memory(dkvs_metrics::memory::report()),
             AdminRequest::EvictionGoal(db) => AdminAnswer::EvictionGoal(self.registers.eviction_goal(db)),
-            AdminRequest::Ring => match self.owners.peers.exclusion.get() {
-                Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
+            AdminRequest::Ring => match peers.exclusion.get() {
+                Some(why) if self.has_wrong_ring(why) => return Err(why.refusal()),
                 Some(_) | None => AdminAnswer::Ring(self.ring(), self.defaults()),
             },
             AdminRequest::Status => AdminAnswer::Status(Box::new(self.status())),
-            AdminRequest::Scan { after, len_max } => match self.owners.replica.scan(after, len_max).await {
-                Ok(page) => AdminAnswer::Page(page),
-                Err(error) => AdminAnswer::Refused(Refusal::Storage(error.to_string())),
-            },
+            AdminRequest::Scan { after, len_max } => {
+                AdminAnswer::Page(replica.scan(after, len_max).await.map_err(store_refusal)?)
+            }
             AdminRequest::Cluster
             | AdminRequest::Change(_)
             | AdminRequest::Recover { .. }
             | AdminRequest::RecoverRegisters { .. }
             | AdminRequest::Renumber { .. }
-                if self.owners.peers.check().is_err() =>
+                if peers.check().is_err() =>
             {
                 // This server has left or is excluded. The client should ask another one.
-                AdminAnswer::Refused(Refusal::WrongRing { ring: self.owners.peers.ring.id() })
+                return Err(Refusal::WrongRing { ring: peers.ring.id() });
             }
             AdminRequest::Cluster => AdminAnswer::Cluster(self.membership.report().await),
-            AdminRequest::Change(change) => self.membership.command(change).await,
-            AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
-            AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await,
+            AdminRequest::Change(change) => self.membership.command(change).await?,
+            AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await?,
+            AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await?,
             AdminRequest::Renumber { epoch, numbering: StatedNumbering::Bundles } => {
-                self.membership.renumber(epoch, Numbering::Bundles).await
+                self.membership.renumber(epoch, Numbering::Bundles).await?
             }
             AdminRequest::Renumber { epoch, numbering: StatedNumbering::Closed } => {
                 if self.config.eviction.check_open(Numbering::Closed).is_err() {
                     return refused("evict_from names a database from 0 to 15, so these cannot be closed");
                 }
-                self.membership.renumber(epoch, Numbering::Closed).await
+                self.membership.renumber(epoch, Numbering::Closed).await?
             }
             AdminRequest::Renumber { .. } | AdminRequest::OldNumbers => {
-                refused("the old numbering of the databases has ended: upgrade dkvs-client")
+                return refused("the old numbering of the databases has ended: upgrade dkvs-client");
             }
-            AdminRequest::Revoked => {
-                self.membership.report_revoked().map_or_else(AdminAnswer::Refused, AdminAnswer::Revoked)
-            }
-            AdminRequest::Revoke(names) => self
-                .membership
-                .add_revoked(names)
-                .await
-                .map_or_else(AdminAnswer::Refused, AdminAnswer::Revoked),
+            AdminRequest::Revoked => AdminAnswer::Revoked(self.membership.report_revoked()?),
+            AdminRequest::Revoke(names) => AdminAnswer::Revoked(self.membership.add_revoked(names).await?),
             AdminRequest::Registers => AdminAnswer::Registers(self.registers.report()),
             AdminRequest::RegisterCounts => {
-                let Owners { peers, replica, .. } = &*self.owners;
+                peers.check()?;
                 // The copies of a server that casts no votes are stale.
-                match peers.check().and_then(|()| replica.check_voting()) {
-                    Ok(()) => AdminAnswer::RegisterCounts(self.registers.counts().await),
-                    Err(refusal) => AdminAnswer::Refused(refusal),
-                }
+                replica.check_voting()?;
+                AdminAnswer::RegisterCounts(self.registers.counts().await)
             }
-            AdminRequest::ExplainRegister { ring, name } => self
-                .explain_register(ring, &name)
-                .await
-                .map_or_else(AdminAnswer::Refused, AdminAnswer::Register),
+            AdminRequest::ExplainRegister { ring, name } => {
+                AdminAnswer::Register(self.explain_register(ring, &name).await?)
+            }
             // An `Explain` without a key is the request for the server's health.
-            AdminRequest::Explain { key, .. } if key.is_empty() => {
-                AdminAnswer::Health(self.monitor().check())
+            AdminRequest::Explain { key, .. } if key.is_empty() => AdminAnswer::Health(self.check_health()),
+            AdminRequest::Explain { key, .. } => {
+                AdminAnswer::Key(self.explain(&key).await.map_err(ReplicaError::refusal)?)
             }
-            AdminRequest::Explain { key, .. } => match self.explain(&key).await {
-                Ok(report) => AdminAnswer::Key(report),
-                Err(error) => AdminAnswer::Refused(error.refusal()),
-            },
-        }
-    }
-
-    pub(crate) fn monitor(&self) -> Monitor {
-        let owners = self.owners.clone();
-        let config = self.config.clone();
-        Monitor {
-            owners,
-            config,
-            published: self.metrics.health.clone(),
-            cluster_clock: self.metrics.clock.clone(),
-            registers: self.registers.clone(),
-        }
+        })
     }
 
     /// Whether an *excluded* server, one that refuses all work, has a ring that clients must not mistake for the
@@ -179,7 +154,7 @@ impl Status {
         let [found, _, waiting] = replica.damage();
         let counters = peers.endpoint.counters();
         let disk_free = replica.free_space();
-        let health = self.monitor().check();
+        let health = self.check_health();
         // `poisoned` tells older clients why writes are refused. A full disk has fields of its own.
         let is_poisoned = !health.state.takes_writes() && health.state != HealthState::DiskFull;
         StatusReport {
@@ -306,6 +281,6 @@ fn hint_report(target: ServerIndex, key: &[u8], hint: Option<&Hint>, bytes: u64)
     }
 }
 
-fn refused(reason: &str) -> AdminAnswer {
-    AdminAnswer::Refused(Refusal::Invalid(reason.into()))
+fn refused(reason: &str) -> Result<AdminAnswer, Refusal> {
+    Err(Refusal::Invalid(reason.into()))
 }

@@ -31,12 +31,6 @@ pub struct Hosted {
     metrics: Arc<Metrics>,
 }
 
-impl std::fmt::Debug for Hosted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Hosted({})", self.local_addr)
-    }
-}
-
 /// Why a hosted server did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {

@@ -59,12 +59,6 @@ struct LifelongTasks {
     revocations: AbortHandle,
 }
 
-impl std::fmt::Debug for Server {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Server({})", self.local_addr())
-    }
-}
-
 impl Server {
     /// Starts serving on `socket` from `store`, in the current `LocalSet`. `start` says how the store's last run ended.
     /// The `initial` pairs are stored before the first request, and any put supersedes them.
@@ -159,7 +153,7 @@ impl Server {
         let revocations =
             spawn_local(revocations::run(membership, hold, knows_revoked.clone().drop_guard()).boxed_local());
         let health_monitor = spawn_local(
-            crate::observation::health::watch(move || current.dispatcher().status.monitor()).boxed_local(),
+            crate::observation::health::watch(move || current.dispatcher().status.clone()).boxed_local(),
         );
         let tasks = LifelongTasks {
             group_commit,

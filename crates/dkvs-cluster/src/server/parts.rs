@@ -133,9 +133,10 @@ impl ServerParts {
             entered: views.view(),
             greeted: Notify::new(),
         });
-        let coordinator = before
-            .map(|before| before.for_next_ring(owners.clone()))
-            .unwrap_or_else(|| Coordinator::new(owners.clone(), metrics.clock.clone(), config));
+        let mut coordinator = Coordinator::new(owners.clone(), metrics.clock.clone(), config);
+        if let Some(before) = before {
+            coordinator.inherit_from(before);
+        }
         let registers = Rc::new(Registers::new(
             &membership,
             config.clone(),
@@ -144,7 +145,7 @@ impl ServerParts {
             coordinator.tasks.clone(),
             coordinator.stopping.clone(),
         ));
-        let status = Status {
+        let status = Rc::new(Status {
             registers: registers.clone(),
             owners: owners.clone(),
             anti_entropy: anti_entropy[RecordKind::QuorumKey].clone(),
@@ -154,7 +155,7 @@ impl ServerParts {
             start: *start,
             metrics: metrics.clone(),
             activity: Activity::new(metrics.busy_keys.clone()),
-        };
+        });
         let coordinator = Rc::new(coordinator);
         let metrics = metrics.clone();
         let watches = Watches::new(owners.clone(), registers.clone(), metrics.watches.clone());

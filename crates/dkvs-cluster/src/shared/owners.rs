@@ -13,7 +13,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::copies_implied;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallOptions, Lease};
+use dkvs_net::Lease;
 use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, OwnerAnswer};
 use dkvs_proto::message::pages::{CollectionSize, LARGEST_MAX};
@@ -21,6 +21,7 @@ use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnsw
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Clock, Merged, Pacing, RecordKind, Replica, ReplicaError, WriteOptions, read_record};
+use dkvs_storage::StoreError;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -68,10 +69,8 @@ impl Owners {
         if server == self.peers.me {
             return self.replica.largest_collections(LARGEST_MAX).await.ok();
         }
-        let address = self.peers.addresses.current(server).ok()?;
         let request = Request::Client(ClientRequest::LargestCollections);
-        let options = CallOptions::until(Instant::now() + LISTING_MAX);
-        let answer = self.peers.endpoint.call(address, &request, options).await.ok()?;
+        let answer = self.peers.call(server, &request, LISTING_MAX).await?;
         if let Answer::Client(ClientAnswer::LargestCollections(sizes)) = answer { Some(sizes) } else { None }
     }
 
@@ -194,6 +193,14 @@ impl Owners {
         self.lags.begin(self.peers.far_datacenter(to)?, since)
     }
 
+    /// Has anti-entropy bring `owner` a write, made at `since`, that no hint will deliver.
+    pub(crate) fn leave_to_anti_entropy(&self, owner: ServerIndex, since: Instant) {
+        if let Some(datacenter) = self.peers.far_datacenter(owner) {
+            self.lags.dropped(datacenter, since);
+        }
+        self.peers.work(owner).anti_entropy[RecordKind::QuorumKey].request();
+    }
+
     /// The lag of each other datacenter. Empty while this server serves no requests, because its disk may not be the
     /// one that accepted the writes.
     pub(crate) fn lag(&self) -> Vec<LagReport> {
@@ -265,31 +272,14 @@ impl Owners {
                 FetchedRecord::Whole(entry.record)
             });
         }
-        match self.peers.ask(server, Ask::Fetch { key, known: known.0 }, deadline).await? {
-            ReplicaAnswer::Same => Ok(FetchedRecord::Whole(known.1.clone())),
-            ReplicaAnswer::Record(record) => {
-                read_record(&record).map(FetchedRecord::Whole).map_err(to_owner_answer)
-            }
-            ReplicaAnswer::Incomplete(record) => {
-                read_record(&record).map(FetchedRecord::Incomplete).map_err(to_owner_answer)
-            }
-            ReplicaAnswer::Merged { .. }
-            | ReplicaAnswer::Refused(_)
-            | ReplicaAnswer::Many { .. }
-            | ReplicaAnswer::Alive
-            | ReplicaAnswer::Repair(_)
-            | ReplicaAnswer::Reap(_)
-            | ReplicaAnswer::View(_)
-            | ReplicaAnswer::Vote(_)
-            | ReplicaAnswer::Voted { .. }
-            | ReplicaAnswer::Relayed { .. }
-            | ReplicaAnswer::Quiet(_)
-            | ReplicaAnswer::Pages(_)
-            | ReplicaAnswer::Digests(_)
-            | ReplicaAnswer::Lacks(_)
-            | ReplicaAnswer::Revoked(_)
-            | ReplicaAnswer::Count { .. } => Err(another_question()),
-        }
+        let fetched = match self.peers.ask(server, Ask::Fetch { key, known: known.0 }, deadline).await {
+            Ok(ReplicaAnswer::Same) => Ok(FetchedRecord::Whole(known.1.clone())),
+            Ok(ReplicaAnswer::Record(record)) => read_record(&record).map(FetchedRecord::Whole),
+            Ok(ReplicaAnswer::Incomplete(record)) => read_record(&record).map(FetchedRecord::Incomplete),
+            Ok(_) => return Err(another_question()),
+            Err(reason) => return Err(reason),
+        };
+        fetched.map_err(to_owner_answer)
     }
 
     /// The merge of all hints that a server keeps for a key.
@@ -443,6 +433,11 @@ pub(crate) fn without_digests(entries: Vec<Entry>) -> Vec<DigestedEntry> {
 /// The error as clients see it.
 pub(crate) fn to_owner_answer(error: ReplicaError) -> OwnerAnswer {
     OwnerAnswer::Refused(error.refusal())
+}
+
+/// A failure of the store, as other servers see it.
+pub(crate) fn store_refusal(error: StoreError) -> Refusal {
+    ReplicaError::from(error).refusal()
 }
 
 fn merged(answer: ReplicaAnswer) -> Result<Vec<Dot>, OwnerAnswer> {

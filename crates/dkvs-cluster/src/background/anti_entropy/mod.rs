@@ -149,6 +149,10 @@ impl AntiEntropyRound<'_> {
         self.owners.peers.is_distant(self.server)
     }
 
+    fn count_moved(&self, entries: usize) {
+        self.pair.moved.update(|moved| moved + entries as u64);
+    }
+
     /// Sends a comparison to the peer. Retries for a while if the peer is overloaded or busy with a third server.
     async fn ask(&self, compare: Compare) -> Result<RepairAnswer, Halt> {
         let hashes = match &compare {

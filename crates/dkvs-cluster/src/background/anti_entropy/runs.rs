@@ -149,10 +149,6 @@ impl AntiEntropyRound<'_> {
         };
         self.with_retries(attempt).await
     }
-
-    fn count_moved(&self, entries: usize) {
-        self.pair.moved.set(self.pair.moved.get() + entries as u64);
-    }
 }
 
 /// The digests of a page that the comparison has found at the peer too.

@@ -75,7 +75,7 @@ impl AntiEntropyRound<'_> {
             let merged = self.with_retries(|| self.merge_many(&entries)).await?;
             drop((permits, in_use));
             match merged {
-                Some(()) => self.pair.moved.set(self.pair.moved.get() + entries.len() as u64),
+                Some(()) => self.count_moved(entries.len()),
                 // The peer permanently refuses some record of the batch. Send them one by one, which delivers the rest
                 // and shows whether the round is incomplete.
                 None => self.exchange_each(&rest_of_keys[..len]).await?,
@@ -127,7 +127,7 @@ impl AntiEntropyRound<'_> {
             };
             self.note_lengths(&entries);
             self.anti_entropy.pace.spend(cost(&entries)).await;
-            let moved = entries.len() as u64;
+            let moved = entries.len();
             let options = self.owners.catch_up();
             let forever = Lease::unlimited();
             entries.iter().for_each(&mut note);
@@ -141,7 +141,7 @@ impl AntiEntropyRound<'_> {
             };
             drop((permits, in_use));
             match merged {
-                Ok(()) => self.pair.moved.set(self.pair.moved.get() + moved),
+                Ok(()) => self.count_moved(moved),
                 // Some record of the batch cannot be merged here. Exchanging them one by one saves the rest.
                 Err(ReplicaError::Refused(Refusal::Invalid(_))) => self.exchange_each(asked).await?,
                 Err(error) => return Err(error.into()),
@@ -185,7 +185,7 @@ impl AntiEntropyRound<'_> {
             .flatten()
             .filter(|reproposed| reproposed.holders.contains(&self.server))
             .count();
-        self.pair.moved.set(self.pair.moved.get() + moved as u64);
+        self.count_moved(moved);
         self.has_left_out.set(self.has_left_out.get() || moved < names.len());
         if moved == 0 && reproposed.iter().any(Option::is_some) {
             return Err(Halt::NotAnswered(OwnerAnswer::TimedOut));
@@ -237,7 +237,7 @@ impl AntiEntropyRound<'_> {
                 Err(ReplicaError::Refused(Refusal::Invalid(_))) => return Ok(()),
                 Err(error) => return Err(error.into()),
             }
-            self.pair.moved.set(self.pair.moved.get() + 1);
+            self.count_moved(1);
         }
         let mut all = ours;
         all.merge(&theirs);
@@ -250,7 +250,7 @@ impl AntiEntropyRound<'_> {
         self.anti_entropy.pace.spend(RECORD_LEN + all.value_len()).await;
         let bytes = Bytes::from(record::to_vec(&all));
         match self.with_retries(|| self.merge(&key, &bytes)).await? {
-            Some(()) => self.pair.moved.set(self.pair.moved.get() + 1),
+            Some(()) => self.count_moved(1),
             None => {
                 self.has_left_out.set(true);
                 self.unwanted.borrow_mut().add(key, fingerprint);

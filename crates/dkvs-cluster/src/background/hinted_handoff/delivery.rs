@@ -12,7 +12,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Entry;
 use dkvs_proto::record;
-use dkvs_replica::{Hint, RecordKind, ReplicaError, TOO_MANY_VERSIONS, Target, WriteOptions};
+use dkvs_replica::{Hint, ReplicaError, TOO_MANY_VERSIONS, Target, WriteOptions};
 use tokio::time::{Instant, sleep};
 
 use crate::shared::owners::Owners;
@@ -141,7 +141,7 @@ impl Courier<'_> {
     }
 
     async fn drop_corrupt(self, key: &Bytes) -> Result<(), ReplicaError> {
-        let Owners { peers, replica, lags, .. } = &**self.owners;
+        let replica = &self.owners.replica;
         tracing::error!(
             key = format_args!("{:?}", String::from_utf8_lossy(key)),
             "a hint is corrupt: anti-entropy will copy the write instead"
@@ -150,10 +150,7 @@ impl Courier<'_> {
         let commit = replica.hint_delivered(self.target, key, None, WriteOptions::BACKGROUND.durability)?;
         replica.done(commit).await?;
         if let Some(server) = self.server {
-            if let Some(datacenter) = peers.far_datacenter(server) {
-                lags.dropped(datacenter, Instant::now());
-            }
-            peers.work(server).anti_entropy[RecordKind::QuorumKey].request();
+            self.owners.leave_to_anti_entropy(server, Instant::now());
         }
         Ok(())
     }

@@ -9,12 +9,12 @@ use std::rc::Rc;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::replica::{Cause, DigestedEntry, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{Merged, ReplicaError, WriteOptions};
+use dkvs_replica::{Merged, WriteOptions};
 use tokio::time::Instant;
 
 use crate::dispatch::{Dispatcher, answer};
 use crate::requests::key::check_key;
-use crate::shared::owners::Merging;
+use crate::shared::owners::{Merging, store_refusal};
 
 impl Dispatcher {
     pub(in crate::dispatch) fn merge_all(
@@ -97,7 +97,7 @@ impl Dispatcher {
                     replica.pieces.client_answered(now - since, now);
                 }
                 let merged = done.map(|()| ReplicaAnswer::Merged { missed });
-                answer(reply, merged.map_err(|error| ReplicaError::from(error).refusal()));
+                answer(reply, merged.map_err(store_refusal));
             }),
             Err(error) => answer(reply, Err(error.refusal())),
         }

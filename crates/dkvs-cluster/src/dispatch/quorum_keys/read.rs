@@ -30,14 +30,11 @@ impl Dispatcher {
         }
         let dispatcher = self.clone();
         self.spawn_unboxed(async move {
-            let answer = match dispatcher.owners.replica.fetch(&read.key).await {
-                Ok(stored) => match dispatcher.owners.peers.check() {
-                    Ok(()) => dispatcher.copy(&read, &stored),
-                    Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
-                },
-                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
-            };
-            reply.send(answer);
+            let stored = dispatcher.owners.replica.fetch(&read.key).await;
+            match stored.and_then(|stored| dispatcher.check_still_on_ring().map(|()| stored)) {
+                Ok(stored) => reply.send(dispatcher.copy(&read, &stored)),
+                Err(error) => reply.refuse(error.refusal()),
+            }
         });
     }
 

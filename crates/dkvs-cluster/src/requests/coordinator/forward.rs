@@ -7,7 +7,7 @@ use dkvs_core::quorum::Answer as Part;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{Answered, CallError, CallOptions, Lease};
+use dkvs_net::{CallError, CallOptions, Lease};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAnswer, Put};
 use dkvs_proto::message::{Answer, Refusal, Request};
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl Coordinator {
             let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };
             let began = peers.now();
             peers.expect_answer(owner, began);
-            let answer = match peers.addresses.current(owner) {
+            let answered = match peers.addresses.current(owner) {
                 Ok(to) => {
                     peers
                         .endpoint
@@ -65,55 +65,31 @@ impl Coordinator {
                 }
                 Err(error) => Err(CallError::NoAddress(error)),
             };
-            if answer.is_ok() {
+            if answered.is_ok() {
                 // Only a reply is reported to the failure detector. A timeout is not, because a live owner may be
                 // waiting for the other owners.
-                peers.learn(owner, began, None);
+                peers.note_answer(owner, began);
             }
-            let (reply, maybe_done_before, part) = match answer {
-                Ok(Answered { answer: Answer::Client(answer), maybe_done_before, .. }) => {
-                    let (reply, part) = match &answer {
-                        ClientAnswer::Failed(Failure::Refused(refusal)) => {
-                            (RouteReply::Refused, OwnerAnswer::Refused(refusal.clone()))
-                        }
-                        ClientAnswer::Put(_) | ClientAnswer::Failed(Failure::Quorum(_)) => {
-                            (RouteReply::Coordinated, OwnerAnswer::Ok)
-                        }
-                        ClientAnswer::Get(_)
-                        | ClientAnswer::Copy(_)
-                        | ClientAnswer::List(_)
-                        | ClientAnswer::Range(_)
-                        | ClientAnswer::Pages(_)
-                        | ClientAnswer::PagesWritten
-                        | ClientAnswer::Changes(_)
-                        | ClientAnswer::LargestCollections(_)
-                        | ClientAnswer::Edited(_)
-                        | ClientAnswer::Copies(_)
-                        | ClientAnswer::Held(_)
-                        | ClientAnswer::Proposed(_)
-                        | ClientAnswer::Watched(_)
-                        | ClientAnswer::Checked(_)
-                        | ClientAnswer::Run(_)
-                        | ClientAnswer::RunSum(_)
-                        | ClientAnswer::RunWritten(_)
-                        | ClientAnswer::FrontEnd(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
-                    };
-                    if route.heard(reply, maybe_done_before) {
-                        return Ok(answer);
-                    }
-                    tried.push((owner, part));
-                    continue;
+            let maybe_done_before = answered.as_ref().is_ok_and(|answered| answered.maybe_done_before);
+            let answer = answered.map(|answered| answered.answer);
+            let (reply, part) = match &answer {
+                Ok(Answer::Client(ClientAnswer::Failed(Failure::Refused(refusal)))) => {
+                    (RouteReply::Refused, OwnerAnswer::Refused(refusal.clone()))
                 }
-                Ok(Answered { answer: Answer::Replica(_) | Answer::Admin(_), maybe_done_before, .. }) => {
-                    (RouteReply::Nonsense, maybe_done_before, OwnerAnswer::TimedOut)
+                Ok(Answer::Client(ClientAnswer::Put(_) | ClientAnswer::Failed(Failure::Quorum(_)))) => {
+                    (RouteReply::Coordinated, OwnerAnswer::Ok)
                 }
+                Ok(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
                 Err(error) => {
                     let maybe_done = !error.nothing_was_done();
                     let may_begin = error.may_begin_later();
-                    (RouteReply::Unanswered { maybe_done, may_begin }, false, no_answer(&error))
+                    (RouteReply::Unanswered { maybe_done, may_begin }, no_answer(error))
                 }
             };
-            route.heard(reply, maybe_done_before);
+            let is_final = route.heard(reply, maybe_done_before);
+            if is_final && let Ok(Answer::Client(answer)) = answer {
+                return Ok(answer);
+            }
             tried.push((owner, part));
         }
         let parts = tried.iter().map(|(owner, part)| (*owner, Part::Failed(part)));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_replica::{RecordKind, ReplicaError, WriteOptions, read_record};
+use dkvs_replica::{ReplicaError, WriteOptions, read_record};
 use dkvs_storage::StoreError;
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep};
@@ -86,23 +86,15 @@ impl Coordinator {
         replica.done(commit).await?;
         peers.work(owner).hinted_handoff.notify_one();
         if needs_anti_entropy {
-            self.leave_to_anti_entropy(owner, *since);
+            self.owners.leave_to_anti_entropy(owner, *since);
         } else if let Some(datacenter) = peers.far_datacenter(owner) {
             self.owners.lags.hinted(datacenter, target, *since);
         }
         Ok(())
     }
 
-    fn leave_to_anti_entropy(&self, owner: ServerIndex, since: Instant) {
-        let peers = &self.owners.peers;
-        if let Some(datacenter) = peers.far_datacenter(owner) {
-            self.owners.lags.dropped(datacenter, since);
-        }
-        peers.work(owner).anti_entropy[RecordKind::QuorumKey].request();
-    }
-
     fn give_up_hint(&self, write: &UndeliveredWrite, owner: ServerIndex, error: &ReplicaError) {
-        self.leave_to_anti_entropy(owner, write.since);
+        self.owners.leave_to_anti_entropy(owner, write.since);
         let count = self.owners.replica.hint_not_kept();
         let owner = self.owners.peers.name(owner);
         tracing::warn!(

@@ -94,6 +94,9 @@ const SHORT_RECORD_LEN: usize = 32 << 10;
 /// Encoding overhead of an entry.
 pub(crate) const ENTRY_LEN: usize = 6;
 
+/// The bytes of an encoded digest.
+const DIGEST_LEN: usize = 17;
+
 /// State shared by all requests on one ring.
 pub(crate) struct Coordinator {
     pub(crate) owners: Rc<Owners>,
@@ -154,27 +157,15 @@ impl Coordinator {
         }
     }
 
-    /// The coordinator for the next ring. It shares this one's budgets and tasks.
-    pub(crate) fn for_next_ring(&self, owners: Rc<Owners>) -> Self {
-        Self {
-            owners,
-            cluster_clock: self.cluster_clock.clone(),
-            configured: self.configured,
-            value_len_max: self.value_len_max,
-            timeout_max: self.timeout_max,
-            read_bytes: self.read_bytes.clone(),
-            edit_bytes: self.edit_bytes.clone(),
-            sibling_bytes: self.sibling_bytes.clone(),
-            background_bytes: self.background_bytes.clone(),
-            tasks: self.tasks.clone(),
-            stopping: self.stopping.clone(),
-            outbox: self.outbox.follow(),
-            arrived: RefCell::default(),
-            edits: EditQueues::default(),
-            untidy: UntidyKeys::default(),
-            last_quorums: RefCell::default(),
-            next: RefCell::new(None),
-        }
+    /// Takes over the budgets and tasks of the previous ring's coordinator, because they outlive a ring.
+    pub(crate) fn inherit_from(&mut self, before: &Self) {
+        self.read_bytes = before.read_bytes.clone();
+        self.edit_bytes = before.edit_bytes.clone();
+        self.sibling_bytes = before.sibling_bytes.clone();
+        self.background_bytes = before.background_bytes.clone();
+        self.outbox.calls = before.outbox.calls.clone();
+        self.tasks = before.tasks.clone();
+        self.stopping = before.stopping.clone();
     }
 
     /// Ends this ring. Puts in flight continue in `next`.

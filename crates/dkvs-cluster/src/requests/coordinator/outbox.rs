@@ -54,11 +54,6 @@ impl Outbox {
     pub(crate) fn new(calls_max: usize) -> Self {
         Self { waiting: RefCell::default(), calls: Budget::new(calls_max.div_ceil(CALLS_SHARE)) }
     }
-
-    /// Creates the outbox for the next ring, which shares this one's budget of calls.
-    pub(crate) fn follow(&self) -> Self {
-        Self { waiting: RefCell::default(), calls: self.calls.clone() }
-    }
 }
 
 impl Coordinator {

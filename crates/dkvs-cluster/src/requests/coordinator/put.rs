@@ -121,7 +121,7 @@ impl Coordinator {
         match self.write_locally(arrived.request, plan, in_use) {
             Ok(put) => Some(put.with_client(arrived.reply)),
             Err(refusal) => {
-                arrived.reply.send(ClientAnswer::Failed(Failure::Refused(refusal)));
+                arrived.reply.refuse(refusal);
                 None
             }
         }

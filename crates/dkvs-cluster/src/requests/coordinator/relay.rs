@@ -17,13 +17,13 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::{Cause, Entry, ReplicaAnswer};
-use dkvs_replica::{Merged, ReplicaError, WriteOptions};
+use dkvs_replica::{Merged, WriteOptions};
 use futures::future::{join_all, maybe_done};
 use tokio::time::{Instant, sleep};
 
 use super::hints::UndeliveredWrite;
 use super::{CALL_LEN, Coordinator};
-use crate::shared::owners::{Relayed, len_of, without_digests};
+use crate::shared::owners::{Relayed, len_of, store_refusal, without_digests};
 
 /// How long the answer waits for other owners after the relay's own commit.
 const SPREAD_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -68,10 +68,7 @@ impl Coordinator {
             () = sleep(SPREAD_WAIT_MAX), if permit.is_some() => {}
         }
         let Relayed { holders, missed } = relayed.take();
-        reply(
-            own.map(|()| ReplicaAnswer::Relayed { holders, missed })
-                .map_err(|error| ReplicaError::from(error).refusal()),
-        );
+        reply(own.map(|()| ReplicaAnswer::Relayed { holders, missed }).map_err(store_refusal));
         spread.await;
     }
 

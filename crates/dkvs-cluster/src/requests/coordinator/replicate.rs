@@ -36,11 +36,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::active_put::ActivePut;
 use super::timer::{Alarm, Timer};
-use super::{Coordinator, ENTRY_LEN, LONG_RECORDS_LEN_MAX, ask_owner};
+use super::{Coordinator, DIGEST_LEN, ENTRY_LEN, LONG_RECORDS_LEN_MAX, ask_owner};
 use crate::shared::owners::{Owners, Relayed, to_owner_answer};
-
-/// The bytes of an encoded digest.
-const DIGEST_LEN: usize = 17;
 
 /// The position of a put in [`Replication::puts`].
 type PutIndex = usize;

@@ -24,6 +24,7 @@ use super::pages::catch_up::Deferred;
 use super::queue::decode;
 use super::votes::VOTES_MAX;
 use super::{CALL_MAX, Registers, check_name};
+use crate::shared::owners::store_refusal;
 
 /// How many registers of one request are loaded concurrently. The loads reach the disk as one batch.
 const LOADS_AT_ONCE: usize = 32;
@@ -141,7 +142,7 @@ impl Registers {
                 VoteCount { disk, count: replica.upgrade().map_or(0, |replica| replica.vote_counter()) };
             let voted =
                 ReplicaAnswer::Voted { count, votes: cast.into_iter().map(|(voted, _)| voted).collect() };
-            answer(done.map(|()| voted).map_err(|error| ReplicaError::from(error).refusal()));
+            answer(done.map(|()| voted).map_err(store_refusal));
         });
     }
 
@@ -264,7 +265,7 @@ impl Registers {
             .visit_run(RecordKind::Register, names, pacing, &remove)
             .await
             .map_err(ReplicaError::refusal)?;
-        replica.done(last_commit.get()).await.map_err(|error| ReplicaError::from(error).refusal())
+        replica.done(last_commit.get()).await.map_err(store_refusal)
     }
 
     /// Runs `work` for each item as soon as its register is cached.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dkvs_core::numbering;
 use dkvs_metrics::memory::{self, Share};
-use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
+use dkvs_metrics::{Budget, Gauge, Level, Metric};
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
 use dkvs_replica::Totals;
 use tokio::time::sleep;
@@ -91,7 +91,7 @@ impl RegisterMetrics {
         self.pulled_bytes.fetch_add(len as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn largest(&self) -> Largest {
+    pub(crate) fn largest(&self) -> Largest {
         self.largest.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -114,12 +114,10 @@ impl RegisterMetrics {
     }
 
     pub(crate) fn list(&self, into: &mut Vec<Metric>) {
-        let gauge = |name, help, value| Metric::new(name, help, Value::Gauge(to_f64(value)));
-        let counter = |name, help, count| Metric::new(name, help, Value::count(count));
         let largest = self.largest();
         let outcomes = [("done", &self.done), ("not_done", &self.not_done), ("unknown", &self.unknown)];
         into.extend(outcomes.map(|(outcome, count)| {
-            counter(
+            Metric::counter(
                 "register_commands",
                 "Commands on registers that this server has handled as their proposer.",
                 count,
@@ -127,37 +125,37 @@ impl RegisterMetrics {
             .label("outcome", outcome)
         }));
         into.extend([
-            gauge(
+            Metric::gauge(
                 "registers",
                 "Registers with a value on this server.",
                 self.registers.load(Ordering::Relaxed),
             ),
-            gauge(
+            Metric::gauge(
                 "register_tombstones",
                 "Deleted registers on this server.",
                 self.tombstones.load(Ordering::Relaxed),
             ),
-            gauge(
+            Metric::gauge(
                 "register_waiting_commands",
                 "Commands that wait for the register that was used last.",
                 self.waiting.level("").now,
             ),
-            counter(
+            Metric::counter(
                 "register_conflicts",
                 "Commands on registers whose condition did not hold.",
                 &self.conflicts,
             ),
-            counter(
+            Metric::counter(
                 "register_refused_rounds",
                 "Paxos rounds of this server that a higher one has ended.",
                 &self.refused_rounds,
             ),
-            counter(
+            Metric::counter(
                 "collection_pulled_bytes",
                 "Pages of large collections that this server has pulled from others.",
                 &self.pulled_bytes,
             ),
-            gauge(
+            Metric::gauge(
                 "collection_largest_bytes",
                 "The largest collection on this server, to within an eighth. If it is nearly full, db says where.",
                 largest.len,
@@ -166,8 +164,8 @@ impl RegisterMetrics {
         ]);
         for BundleSize { db, keys, bytes } in self.bundles() {
             let sizes = [
-                gauge("bundle_keys", "Keys in this server's copy of a bundle.", keys),
-                gauge(
+                Metric::gauge("bundle_keys", "Keys in this server's copy of a bundle.", keys),
+                Metric::gauge(
                     "bundle_bytes",
                     "Size of this server's copy of a bundle, as its limit counts it.",
                     bytes,

@@ -223,10 +223,6 @@ impl Registers {
         self.disk_check.vote_count_for(server, self.disk_check.vote_count())
     }
 
-    fn call_deadline(&self) -> Instant {
-        Instant::now() + CALL_MAX
-    }
-
     fn spawn(&self, work: impl Future<Output = ()> + 'static) {
         // Box the future first: Tokio and the wrappers move it about ten times, and a proposer's future is several
         // kilobytes.

@@ -40,6 +40,7 @@ use super::backpressure::SHORT_LEN;
 use super::ballot_box::report;
 use super::proposer::summary;
 use super::{Registers, check_name};
+use crate::shared::owners::store_refusal;
 use crate::shared::runs::{call_deadline, shares};
 
 /// The highest possible ballot. Acceptors send only states that are newer than the ballot that a proposer knows, so a
@@ -178,7 +179,7 @@ impl Registers {
         };
         let visited = replica.visit_run(RecordKind::Register, &names, Pacing::of(removes), &vote).await;
         visited.map_err(ReplicaError::refusal)?;
-        replica.done(last_commit.get()).await.map_err(|error| ReplicaError::from(error).refusal())?;
+        replica.done(last_commit.get()).await.map_err(store_refusal)?;
         Ok(ReplicaAnswer::Voted { count: self.vote_count_for(proposer), votes: cast.into_inner() })
     }
 }

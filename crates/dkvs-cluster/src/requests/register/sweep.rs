@@ -30,7 +30,7 @@ use dkvs_replica::registers::Due;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Registers;
+use super::{CALL_MAX, Registers};
 use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcSchedule, batch_keys};
 use crate::shared::millis::ms;
 
@@ -177,7 +177,7 @@ impl Registers {
     async fn ask_others(&self, ask: impl Fn(ServerIndex) -> Option<RegisterAsk>) -> bool {
         let peers = &self.owners.peers;
         let call = async |(server, ask): (ServerIndex, RegisterAsk)| {
-            let deadline = self.call_deadline();
+            let deadline = Instant::now() + CALL_MAX;
             loop {
                 match peers.ask(server, Ask::Register(ask.clone()), deadline).await {
                     // Retry, because in a large busy cluster some overloaded server would otherwise fail every round.

@@ -9,11 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::CallOptions;
 use dkvs_net::join::join_all_local;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::{Answer, Request};
-use tokio::time::Instant;
 
 use crate::shared::peers::Peers;
 
@@ -48,11 +46,7 @@ pub(crate) fn candidates(peers: &Peers) -> Vec<ServerIndex> {
 
 /// Reads a peer's clock. Uses `Explain`, because its reply carries the clock in every release.
 pub(crate) async fn time_of(peers: &Peers, server: ServerIndex) -> Option<WallMs> {
-    let address = peers.addresses.current(server).ok()?;
     let request = AdminRequest::Explain { ring: peers.ring.id(), key: Bytes::from_static(b"time") };
-    let options = CallOptions::until(Instant::now() + ANSWER_MAX);
-    match peers.endpoint.call(address, &Request::Admin(request), options).await {
-        Ok(Answer::Admin(AdminAnswer::Key(report))) => Some(report.clock_ms),
-        Ok(_) | Err(_) => None,
-    }
+    let answer = peers.call(server, &Request::Admin(request), ANSWER_MAX).await?;
+    if let Answer::Admin(AdminAnswer::Key(report)) = answer { Some(report.clock_ms) } else { None }
 }

@@ -40,9 +40,9 @@ impl Peers {
         self.now().saturating_sub(self.view_of(server).since)
     }
 
-    /// Records the outcome of a call that started at `began`.
-    pub(crate) fn learn(&self, server: ServerIndex, began: Duration, failure: Option<&CallError>) {
-        self.note(server, began, outcome(failure));
+    /// Records the answer to a call that started at `began`.
+    pub(crate) fn note_answer(&self, server: ServerIndex, began: Duration) {
+        self.note(server, began, CallEnd::Answered);
     }
 
     /// Records that a peer replied with a different disk than the view names.

@@ -268,6 +268,18 @@ impl Peers {
         (self.distance(server) * CALL_ROUND_TRIPS).min(self.lease_max)
     }
 
+    /// Sends a peer the request of a client or an operator. Unlike [`Self::ask`], this does not feed the failure
+    /// detector.
+    pub(crate) async fn call(
+        &self,
+        to: ServerIndex,
+        request: &Request,
+        time_max: Duration,
+    ) -> Option<Answer> {
+        let address = self.addresses.current(to).ok()?;
+        self.endpoint.call(address, request, CallOptions::until(Instant::now() + time_max)).await.ok()
+    }
+
     /// Calls a peer. A background call gets at least the time that the round trips to the peer need. Errors are
     /// returned in the form in which clients receive them.
     pub(crate) async fn ask(
@@ -312,7 +324,7 @@ impl Peers {
         };
         if let Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::AnotherServer))) = answer {
             // Another server has taken over the address, so the intended one did not reply.
-            self.learn(to, began, Some(&CallError::TimedOut));
+            self.note(to, began, CallEnd::Unanswered);
             if let Some(address) = address {
                 self.addresses.note_address_taken(to, address);
             }

@@ -52,7 +52,7 @@ impl Coordinator {
         }
         let commands = match self.checked_commands(&edit) {
             Ok(commands) => commands,
-            Err(refusal) => return reply.send(ClientAnswer::Failed(Failure::Refused(refusal))),
+            Err(refusal) => return reply.refuse(refusal),
         };
         let Edit { key, n, r, w, scoped, stops_at_error, durability, .. } = edit;
         let name = QueueName { key, n, r, w, scoped: scoped.unwrap_or_default() };

@@ -26,10 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::round::{EditRound, PlannedRound, QueueName, WaitingEdit};
 use crate::requests::coordinator::get::QuorumGet;
-use crate::requests::coordinator::{Coordinator, ENTRY_LEN};
-
-/// The bytes of a digest in an answer.
-const DIGEST_LEN: usize = 17;
+use crate::requests::coordinator::{Coordinator, DIGEST_LEN, ENTRY_LEN};
 
 /// Rounds that write at most this many bytes bypass the budget `edit_bytes`.
 const SHORT_LEN: usize = 32 << 10;

@@ -16,7 +16,6 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::largest::Largest;
 use crate::requests::register::Registers;
 
 const TICK: Duration = Duration::from_millis(500);
@@ -52,9 +51,6 @@ struct Sweeps {
 impl Registers {
     /// Runs until dropped. A server without large collections reads nothing after the first tick.
     pub(in crate::requests::register) async fn maintain_pages(self: &Rc<Self>) {
-        if !self.owners.peers.ring.features().has_met() {
-            return;
-        }
         let replica = &self.owners.replica;
         let permits = Rc::new(Semaphore::new(WORKING_MAX));
         let mut sweeps =
@@ -79,10 +75,6 @@ impl Registers {
                 }
             }
         }
-    }
-
-    pub(crate) fn largest_collection(&self) -> Largest {
-        self.metrics.largest()
     }
 
     /// Starts the sweeps that are due, up to the limit. Returns whether it has read the whole index.
