@@ -55,11 +55,11 @@ pub struct ServerConfig {
     pub scrub_pause: Duration,
     /// Bytes of hints kept per peer. Anti-entropy delivers the writes beyond that.
     pub hint_bytes_max: u64,
-    /// Time between anti-entropy rounds with a few peers; zero disables them, except during a membership change.
+    /// Time between anti-entropy passes with a few peers; zero disables them, except during a membership change.
     pub repair_interval: Duration,
     /// Bytes per second that anti-entropy may copy; 0 for no limit.
     pub repair_bytes_per_s_max: u64,
-    /// Time between rounds of tombstone GC; zero disables it.
+    /// Time between cycles of tombstone GC; zero disables it.
     pub reap_interval: Duration,
     /// Time between pings to a silent peer, and the timeout of each.
     pub ping_interval: Duration,

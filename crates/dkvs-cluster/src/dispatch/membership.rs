@@ -1,5 +1,5 @@
 //! Handles the requests of peers about views, revoked clients and GC counts. A disk's *GC count* is the number of
-//! tombstone GC rounds that it took part in. Peers store it, so a disk with a lower count than they know was rolled
+//! tombstone GC cycles that it took part in. Peers store it, so a disk with a lower count than they know was rolled
 //! back.
 
 use std::rc::Rc;
@@ -44,7 +44,7 @@ impl Dispatcher {
         });
     }
 
-    pub(super) fn count_gc_round(self: &Rc<Self>, reply: Responder) {
+    pub(super) fn count_gc_cycle(self: &Rc<Self>, reply: Responder) {
         if self.membership.is_count_frozen() {
             // The count must not rise until this disk is checked. A peer that stored the new count would report it, and
             // the disk would look rolled back.

@@ -280,7 +280,7 @@ impl Dispatcher {
             Ask::FetchMany(keys) => self.fetch_many(keys, reply),
             Ask::FetchHints { key } => self.fetch_hints(key, reply),
             Ask::Repair(compare) => self.compare_quorum_keys(from, compare, reply),
-            Ask::Reap { round, step, keys } => self.gc_phase(from, round, step, keys, lease, reply),
+            Ask::Reap { round: cycle, step, keys } => self.gc_phase(from, cycle, step, keys, lease, reply),
 
             // Registers.
             Ask::Register(ask) => self.register(from, ask, reply),
@@ -290,7 +290,7 @@ impl Dispatcher {
             Ask::Join(view) => self.join(view, reply),
             Ask::Vote { ballot, view } => self.vote_on_view(ballot, view, reply),
             Ask::Revoked(revoked) => self.exchange_revoked(revoked, reply),
-            Ask::Count => self.count_gc_round(reply),
+            Ask::Count => self.count_gc_cycle(reply),
             Ask::Counts(counts) => self.note_gc_counts(counts, reply),
             Ask::CountOf(disk) => self.tell_gc_count(disk, reply),
 

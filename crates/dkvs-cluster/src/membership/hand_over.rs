@@ -1,6 +1,6 @@
 //! Before an old server confirms a membership change, it transfers three things that anti-entropy does not cover.
 //!
-//! - **GC counts**, the number of tombstone GC rounds that each disk took part in. A new server needs them for
+//! - **GC counts**, the number of tombstone GC cycles that each disk took part in. A new server needs them for
 //!   [`crate::membership::rollback_detection`].
 //! - **Two bounds of its registers**: the highest round that it has promised, and the *floor*, the highest version of a
 //!   tombstone that it has collected. The new owners must continue above both.

@@ -135,7 +135,7 @@ pub(crate) struct Membership {
     /// vote.
     pub(crate) is_dispensable: Cell<bool>,
     /// Whether [`crate::membership::rollback_detection`] is still comparing the *GC count* of this disk, the number of
-    /// tombstone GC rounds that it took part in, with what the peers have stored.
+    /// tombstone GC cycles that it took part in, with what the peers have stored.
     pub(crate) is_count_frozen: Cell<bool>,
     pub(crate) disk_check: Rc<DiskCheck>,
     /// When [`last_founder`] has last examined a pushed view.
@@ -239,7 +239,7 @@ impl Membership {
         if !old.has(peers.me) {
             return ChangeProgress { is_done: !lacks_vote, left: 0 };
         }
-        // A peer is open until anti-entropy has had a complete round with it, for each kind of record.
+        // A peer is open until anti-entropy has had a complete pass with it, for each kind of record.
         let is_open = |&server: &ServerIndex| {
             kinds.iter().any(|&kind| !self.anti_entropy[kind].with(server).is_settled.get())
         };

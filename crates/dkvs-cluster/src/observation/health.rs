@@ -51,7 +51,7 @@ const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 /// A certificate with less than 14 days left is reported as expiring.
 const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
 
-/// The time between two rounds of TCP probes, in ping intervals.
+/// The time between two passes of TCP probes, in ping intervals.
 const PROBE_PINGS: u32 = 10;
 
 /// The timeout of a TCP probe. It is long enough to survive one lost SYN.
@@ -132,12 +132,12 @@ pub(crate) async fn watch(status: impl Fn() -> Rc<Status>) {
     let probes = async {
         let ping_interval = status().config.ping_interval;
         let mut due = Instant::now() + ping_interval;
-        for round in 0.. {
+        for pass in 0.. {
             while Instant::now() < due {
                 sleep_until(due.min(Instant::now() + TICK)).await;
                 status().probe_tcp(None).await;
             }
-            status().probe_tcp(Some(round)).await;
+            status().probe_tcp(Some(pass)).await;
             due = Instant::now() + ping_interval * PROBE_PINGS;
         }
     };
@@ -203,15 +203,15 @@ impl Status {
         self.metrics.health.lock().long_step = overdue.max_by_key(|step| step.age_ms);
     }
 
-    /// Probes the peers that failed to connect or seem blocked, plus those that a periodic `round` selects. Probes run
+    /// Probes the peers that failed to connect or seem blocked, plus those that a periodic `pass` selects. Probes run
     /// one at a time, so that they need only one file descriptor.
-    async fn probe_tcp(&self, round: Option<usize>) {
+    async fn probe_tcp(&self, pass: Option<usize>) {
         let peers = &self.owners.peers;
-        let visited = round.and_then(|round| peers.successors().nth(round % peers.ring.servers().len()));
+        let visited = pass.and_then(|pass| peers.successors().nth(pass % peers.ring.servers().len()));
         let is_due = |&server: &_| {
             peers.work(server).has_failed_to_connect.take()
                 || self.metrics.health.is_tcp_blocked(peers.name(server))
-                || round.is_some() && peers.is_neighbor(server)
+                || pass.is_some() && peers.is_neighbor(server)
                 || Some(server) == visited
         };
         for server in peers.others().filter(is_due) {

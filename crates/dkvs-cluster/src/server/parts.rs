@@ -261,7 +261,7 @@ impl ServerParts {
     ) {
         // A new disk holds no stale data, so its background tasks can start at once.
         if start == Start::New {
-            current.dispatcher().owners.peers.skip_first_rounds();
+            current.dispatcher().owners.peers.skip_first_passes();
             background.replace(self.background(&current.dispatcher()));
         }
         self.check_disk(&current, &background, start).await;

@@ -152,7 +152,7 @@ pub(super) fn first_dispatcher(
     let timeline = Timeline::new(parts.replica.clone(), parts.views.clone());
     let peers = Peers::new(ring, me, endpoint, addresses, config.ping_interval, lease_max, timeline);
     if start == Start::New {
-        // Rollback detection compares a disk's count of tombstone GC rounds with what peers have stored. No peer has
+        // Rollback detection compares a disk's count of tombstone GC cycles with what peers have stored. No peer has
         // one for a new disk, so there is nothing to confirm.
         peers.far.confirmed.set();
     }

@@ -1,12 +1,12 @@
-//! Decides when this server leads a round of tombstone GC, so that the messages per delete do not grow with the
+//! Decides when this server leads a cycle of tombstone GC, so that the messages per delete do not grow with the
 //! cluster.
 //!
-//! A round calls every server, however few keys it has. So in a large cluster each leader has one *time slot* in a
-//! *cycle* of GC intervals, and waits until it has several keys for each server. A few tombstones take little space,
-//! and can wait.
+//! A cycle calls every server, however few keys it has. So in a large cluster each leader has one *time slot* in a
+//! round robin of GC intervals, and waits until it has several keys for each server. A few tombstones take little
+//! space, and can wait.
 //!
 //! ```text
-//!   servers   a slot every   keys that fill a round   fewer keys wait for at most    (with the default interval)
+//!   servers   a slot every   keys that fill a cycle   fewer keys wait for at most    (with the default interval)
 //!   3         10 s           1                        10 s
 //!   30        70 s           240                      8 minutes
 //!   500       21 minutes     4,000                    2 days
@@ -29,9 +29,9 @@ pub(crate) const CALLS_AT_ONCE: usize = 32;
 /// One leader's schedule, for one kind of record.
 #[derive(Default)]
 pub(crate) struct GcSchedule {
-    /// The number of the next interval in its cycle.
+    /// The number of the next interval in the round robin.
     interval: u32,
-    /// The number of time slots that must pass before a round with few keys is allowed. The first round need not wait.
+    /// The number of time slots that must pass before a cycle with few keys is allowed. The first cycle need not wait.
     slots_to_wait: u32,
 }
 
@@ -44,13 +44,13 @@ impl GcSchedule {
         has_time_slot
     }
 
-    /// The fewest keys that are worth a round in this time slot.
+    /// The fewest keys that are worth a cycle in this time slot.
     pub(crate) fn keys_min(&self, peers: &Peers) -> usize {
-        if self.slots_to_wait == 0 { 1 } else { full_round(peers) }
+        if self.slots_to_wait == 0 { 1 } else { full_cycle(peers) }
     }
 
-    /// Notes a round that all servers have answered. A failed one is tried again in the next time slot.
-    pub(crate) fn note_round(&mut self, peers: &Peers) {
+    /// Notes a cycle that all servers have answered. A failed one is tried again in the next time slot.
+    pub(crate) fn note_cycle(&mut self, peers: &Peers) {
         self.slots_to_wait = peers.intervals_per_cycle();
     }
 }
@@ -58,9 +58,9 @@ impl GcSchedule {
 /// The number of keys in a batch, which share the messages of each phase.
 pub(crate) fn batch_keys(peers: &Peers) -> usize {
     let has_distant = peers.others().any(|server| peers.is_distant(server));
-    full_round(peers).max(if has_distant { DISTANT_BATCH_KEYS_MIN } else { BATCH_KEYS_MIN })
+    full_cycle(peers).max(if has_distant { DISTANT_BATCH_KEYS_MIN } else { BATCH_KEYS_MIN })
 }
 
-fn full_round(peers: &Peers) -> usize {
+fn full_cycle(peers: &Peers) -> usize {
     KEYS_PER_SERVER * peers.ring.servers().len()
 }

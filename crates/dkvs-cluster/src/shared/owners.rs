@@ -313,7 +313,7 @@ impl Owners {
             lease,
         );
         // A record that is too large to merge comes again and again. If it counted, no server would stay quiet for long
-        // enough that all pairs have their complete rounds.
+        // enough that all pairs have their complete passes.
         if options.cause == Cause::CatchUp
             && !matches!(merged, Err(ReplicaError::Refused(Refusal::Invalid(_))))
         {

@@ -48,7 +48,7 @@ pub enum Share {
     Backlog,
     /// Watched keys.
     Watches,
-    /// The keys in the rounds of tombstone GC, both those that this server leads and those of its peers.
+    /// The keys in the cycles of tombstone GC, both those that this server leads and those of its peers.
     TombstoneGc,
     /// The pages of short commands on large collections.
     ShortCommands,

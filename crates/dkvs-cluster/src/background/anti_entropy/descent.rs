@@ -17,13 +17,13 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::runs::Pushed;
 use super::transfer::Differences;
-use super::{AntiEntropyRound, DISTANT_AT_ONCE, Halt, partition_of, unexpected};
+use super::{AntiEntropyPass, DISTANT_AT_ONCE, Halt, partition_of, unexpected};
 use crate::shared::kind::{Repair, repair_of};
 
 /// Merkle node hashes per message.
 const NODES_MAX: usize = 1_024;
 
-impl AntiEntropyRound<'_> {
+impl AntiEntropyPass<'_> {
     /// Walks down the Merkle tree to the leaves that differ.
     pub(super) async fn descend(&self, within: &PartitionSet) -> Result<Vec<Node>, Halt> {
         let mut differing = vec![Node::ROOT];
@@ -81,7 +81,7 @@ impl AntiEntropyRound<'_> {
     pub(super) async fn compare_page(&self, after: &Bytes, until: Partition) -> Result<Option<Bytes>, Halt> {
         let mut has_pushed = false;
         loop {
-            // A failure in another part of the round closes the permits.
+            // A failure in another part of the pass closes the permits.
             if self.exchanges.permits.is_closed() {
                 return Err(Halt::Over);
             }
@@ -105,7 +105,7 @@ impl AntiEntropyRound<'_> {
                 Pushed::Until(end) => return Ok(Some(end)),
                 Pushed::All => return Ok(None),
             }
-            // Another server is pushing runs to this one, so this round would only fetch the same records.
+            // Another server is pushing runs to this one, so this pass would only fetch the same records.
             if self.is_being_filled() {
                 return Err(Halt::Busy);
             }

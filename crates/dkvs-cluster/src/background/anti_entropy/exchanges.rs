@@ -1,4 +1,4 @@
-//! Limits the concurrent record exchanges of one anti-entropy round. An *exchange* sends records to the peer or fetches
+//! Limits the concurrent record exchanges of one anti-entropy pass. An *exchange* sends records to the peer or fetches
 //! them, and holds permits while it is under way.
 
 use std::cell::Cell;
@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 const RECORDS_AT_ONCE: usize = 32;
 
-/// Why a round stopped early.
+/// Why a pass stopped early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Halt {
     #[error("the other server: {0:?}")]
@@ -49,7 +49,7 @@ impl ExchangePermits {
         }
     }
 
-    /// Takes the single permit if transfers are serialized. Fails once the round has halted.
+    /// Takes the single permit if transfers are serialized. Fails once the pass has halted.
     pub(crate) async fn serial_permit(&self) -> Result<Option<SemaphorePermit<'_>>, OwnerAnswer> {
         if self.permits.is_closed() {
             return Err(OwnerAnswer::TimedOut);

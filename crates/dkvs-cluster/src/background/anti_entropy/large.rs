@@ -5,7 +5,7 @@
 //! leaves always differ, by the writes in flight. Two things bound the cost:
 //!
 //! - The servers compare one XOR for each 1,024 entries, and single digests only where those differ.
-//! - While writes continue, the partition then *rests*: rounds skip it for a hundred times as long as the XORs took.
+//! - While writes continue, the partition then *rests*: passes skip it for a hundred times as long as the XORs took.
 //!
 //! A restart, a dropped hint and a membership change end the rest, because they are how an owner misses writes.
 
@@ -20,13 +20,13 @@ use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_replica::{HashSum, RecordKind, partition_at};
 use tokio::time::Instant;
 
-use super::{AntiEntropyRound, Halt, unexpected};
+use super::{AntiEntropyPass, Halt, unexpected};
 
 /// The length of a rest, as a multiple of the comparison's duration. A pair thus spends at most 1% of its time on a
 /// partition that differs only by writes in flight.
 const REST_PER_COMPARISON: u32 = 100;
 
-/// The large partitions that rounds with one peer currently skip.
+/// The large partitions that passes with one peer currently skip.
 #[derive(Default)]
 pub(super) struct Rests(RefCell<BTreeMap<Partition, Rest>>);
 
@@ -55,13 +55,13 @@ impl Rests {
     }
 }
 
-impl AntiEntropyRound<'_> {
+impl AntiEntropyPass<'_> {
     /// Whether this kind of record supports comparing XOR sums of digests. [`Self::compare_large`] needs that.
     pub(super) fn has_sums(&self) -> bool {
         self.kind == RecordKind::QuorumKey
     }
 
-    /// Returns whether a differing partition is resting, and if so marks the round as incomplete.
+    /// Returns whether a differing partition is resting, and if so marks the pass as incomplete.
     pub(super) fn skip_if_resting(&self, partition: Partition) -> bool {
         let is_resting = self.rests.continue_or_end(partition, self.leaf(partition));
         self.has_left_out.set(self.has_left_out.get() || is_resting);

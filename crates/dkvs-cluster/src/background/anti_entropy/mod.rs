@@ -1,7 +1,7 @@
 //! Anti-entropy: pairs of servers compare Merkle trees, and exchange what differs (DeCandia et al. 2007, §4.7).
 //!
 //! Hinted handoff misses a write if the coordinator crashes, a disk is lost, or the hints exceed their budget.
-//! Anti-entropy catches those. A *round* is one comparison with one peer. Between servers with equal data it costs one
+//! Anti-entropy catches those. A *pass* is one comparison with one peer. Between servers with equal data it costs one
 //! datagram each way. Otherwise the cost grows with the difference, not with the data:
 //!
 //! ```text
@@ -12,28 +12,28 @@
 //!                                      ├──> key on both sides ─────> merged on both
 //!                                      └──> most keys missing ─────> sorted runs, pushed in bulk
 //! ```
-//! The server listed first in the ring starts a pair's periodic rounds, with a few peers in each interval. Either side
-//! starts an extra round after it starts, when the peer comes back up, and when it had to drop a hint for the peer.
+//! The server listed first in the ring starts a pair's periodic passes, with a few peers in each interval. Either side
+//! starts an extra pass after it starts, when the peer comes back up, and when it had to drop a hint for the peer.
 //! Transfers are rate-limited. They also [give way](dkvs_replica::throttle) to clients.
 //!
 //! Anti-entropy also moves the data in a [membership change](crate::membership). An old server confirms the change only
-//! after a complete round with each new owner of its partitions that move: all records are on the peer's disk,
+//! after a complete pass with each new owner of its partitions that move: all records are on the peer's disk,
 //! except a key whose two records are too large to merge, or whose record here is incomplete after corruption.
 //!
 //! Invariant: a hash mismatch only selects keys. Each record is then read afresh and merged, and merging is idempotent.
-//! So a round may stop at any point, or run twice.
+//! So a pass may stop at any point, or run twice.
 //!
-//! Each [kind of record](crate::shared::kind) has a Merkle tree and rounds of its own. Read [`descent`] first: it finds
-//! the keys that differ, and [`transfer`] repairs them. [`schedule`] starts the rounds, and [`round`] paces one.
+//! Each [kind of record](crate::shared::kind) has a Merkle tree and passes of its own. Read [`descent`] first: it finds
+//! the keys that differ, and [`transfer`] repairs them. [`schedule`] starts the passes, and [`pass`] paces one.
 //! [`large`] and [`runs`] are shortcuts for a large partition, and for a peer that lacks most keys. This file has a
-//! round's state.
+//! pass's state.
 //!
 //! Not covered: extra copies written by requests with an N above the cluster's, and unreadable partitions.
 
 mod descent;
 mod exchanges;
 mod large;
-mod round;
+mod pass;
 mod runs;
 pub(crate) mod schedule;
 mod transfer;
@@ -76,7 +76,7 @@ const COMPARE_MAX: Duration = Duration::from_secs(1);
 const HASH_LEN: usize = 20;
 
 /// The most attempts at one comparison while the peer is busy with a third server. Together the attempts outlast most
-/// rounds. With fewer, servers on the same schedule would collide every time.
+/// passes. With fewer, servers on the same schedule would collide every time.
 const VISIT_TRIES: u32 = 10;
 
 /// How many ranges of partitions, or messages of hashes, are compared concurrently with a *distant* peer: one that is
@@ -105,7 +105,7 @@ pub(crate) fn takes_at_most(
     Some(((interval + waits) * intervals_per_cycle).saturating_add(moves))
 }
 
-/// Digests of records that the peer refused permanently, so that they are not sent in every round.
+/// Digests of records that the peer refused permanently, so that they are not sent in every pass.
 #[derive(Default)]
 struct Unwanted(BTreeMap<Bytes, EntryHash>);
 
@@ -122,7 +122,7 @@ impl Unwanted {
     }
 }
 
-struct AntiEntropyRound<'a> {
+struct AntiEntropyPass<'a> {
     kind: RecordKind,
     owners: &'a Rc<Owners>,
     anti_entropy: &'a AntiEntropy,
@@ -135,7 +135,7 @@ struct AntiEntropyRound<'a> {
     unwanted: &'a RefCell<Unwanted>,
     rests: &'a Rests,
     /// Whether a record was skipped, because one side could not send or accept it or because its partition is
-    /// [resting](large), which means that rounds skip it for a while.
+    /// [resting](large), which means that passes skip it for a while.
     has_left_out: Cell<bool>,
     /// Whether runs were pushed. They skip the records that only the peer has.
     has_pushed_runs: Cell<bool>,
@@ -144,7 +144,7 @@ struct AntiEntropyRound<'a> {
     is_ahead: Cell<Option<bool>>,
 }
 
-impl AntiEntropyRound<'_> {
+impl AntiEntropyPass<'_> {
     fn is_distant(&self) -> bool {
         self.owners.peers.is_distant(self.server)
     }

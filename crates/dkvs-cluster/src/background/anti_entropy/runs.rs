@@ -6,7 +6,7 @@
 //! ```
 //! A *page* is the digests of one comparison. With short records, a run covers about ten pages, so it saves most
 //! comparisons and all point reads. The comparison after each run checks again that the peer lacks most keys, which
-//! bounds the data sent needlessly. Keys that only the peer has are left to the next round.
+//! bounds the data sent needlessly. Keys that only the peer has are left to the next pass.
 //!
 //! The peer merges the records of quorum keys. A register's state is [copied](crate::requests::register) only if it is
 //! decided, and is proposed again otherwise.
@@ -26,7 +26,7 @@ use dkvs_replica::{RECORDS_MAX, ScannedRegister, key_at};
 use tokio::time::Instant;
 
 use super::transfer::Differences;
-use super::{AntiEntropyRound, Halt};
+use super::{AntiEntropyPass, Halt};
 use crate::shared::kind::{Repair, repair_of};
 
 /// A server counts as being filled for this long after a run has arrived.
@@ -42,8 +42,8 @@ pub(super) enum Pushed {
     All,
 }
 
-impl AntiEntropyRound<'_> {
-    /// Whether another server is pushing runs to this one. A round started here would only fetch the same records
+impl AntiEntropyPass<'_> {
+    /// Whether another server is pushing runs to this one. A pass started here would only fetch the same records
     /// again.
     pub(super) fn is_being_filled(&self) -> bool {
         self.owners.peers.run_arrived_at[self.kind].get().is_some_and(|at| at.elapsed() < FILLING_STAYS)

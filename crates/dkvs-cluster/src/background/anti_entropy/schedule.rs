@@ -1,4 +1,4 @@
-//! Schedules the anti-entropy rounds with one peer: periodic rounds, extra rounds on request, and retries. A *round*
+//! Schedules the anti-entropy passes with one peer: periodic passes, extra passes on request, and retries. A *pass*
 //! compares the two Merkle trees once, and repairs what differs. A *far* peer is in another datacenter, and a *near*
 //! one is in this one.
 
@@ -16,21 +16,21 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::exchanges::{ExchangePermits, Halt};
 use super::large::Rests;
-use super::round::RoundEnd;
-use super::{AntiEntropyRound, Unwanted};
+use super::pass::PassEnd;
+use super::{AntiEntropyPass, Unwanted};
 use crate::requests::register::Registers;
 use crate::shared::datacenters::stagger::Stagger;
 use crate::shared::kind::is_trusted_in;
 use crate::shared::owners::Owners;
 
-/// Delay before the next round, after a failed one and after one that repaired something.
+/// Delay before the next pass, after a failed one and after one that repaired something.
 const RETRY: Duration = Duration::from_secs(1);
 const AFTER_REPAIR: Duration = Duration::from_millis(100);
 
-/// The spacing between the first rounds with successive peers. It spreads the load when all servers start at once.
-const FIRST_ROUND_SPACING: Duration = Duration::from_millis(100);
+/// The spacing between the first passes with successive peers. It spreads the load when all servers start at once.
+const FIRST_PASS_SPACING: Duration = Duration::from_millis(100);
 
-/// The rounds for one kind of record with one peer.
+/// The passes for one kind of record with one peer.
 pub(crate) struct AntiEntropySchedule {
     pub(crate) kind: RecordKind,
     pub(crate) server: ServerIndex,
@@ -42,27 +42,27 @@ pub(crate) struct AntiEntropySchedule {
     pub(crate) exchange_lock: Rc<Mutex<()>>,
 }
 
-/// Repairs a disk that may be an older copy, until dropped. It is up to date after a complete round with every peer:
+/// Repairs a disk that may be an older copy, until dropped. It is up to date after a complete pass with every peer:
 /// a lost write may be on any one of them. `schedules` are those of the quorum keys.
 pub(crate) async fn repair_older_copy(owners: Rc<Owners>, schedules: Vec<Rc<AntiEntropySchedule>>) {
     loop {
         if owners.replica.check_up_to_date().is_err() {
             // No read counts this server meanwhile, so a peer that is busy or down must not hold up the others.
-            join_all(schedules.iter().map(|schedule| schedule.complete_round())).await;
+            join_all(schedules.iter().map(|schedule| schedule.complete_pass())).await;
             owners.replica.note_repaired();
         }
         sleep(RETRY).await;
     }
 }
 
-/// The state that carries over from one round to the next.
+/// The state that carries over from one pass to the next.
 #[derive(Default)]
-struct RoundMemory {
+struct PassMemory {
     unwanted: RefCell<Unwanted>,
     rests: Rests,
     stagger: Stagger,
     has_failed: bool,
-    /// Whether the last round that ended has covered every record of both servers.
+    /// Whether the last pass that ended has covered every record of both servers.
     was_complete: Cell<bool>,
 }
 
@@ -72,7 +72,7 @@ impl AntiEntropySchedule {
         let Self { kind, server, ref owners, ref anti_entropy, .. } = *self;
         let peers = &owners.peers;
         let pair = anti_entropy.with(server);
-        // A partner is a peer with which the current membership change needs a complete round.
+        // A partner is a peer with which the current membership change needs a complete pass.
         let is_partner = peers.is_partner(server);
         if anti_entropy.interval.is_zero() && !is_partner || pair.shared.is_empty() {
             return;
@@ -82,56 +82,56 @@ impl AntiEntropySchedule {
             tracing::debug!(?server, %error, "cannot compare now");
             sleep(RETRY).await;
         }
-        let starts_periodic_rounds = peers.me < server;
-        let extra_round = &peers.work(server).anti_entropy[kind];
+        let starts_periodic_passes = peers.me < server;
+        let extra_pass = &peers.work(server).anti_entropy[kind];
         let until_visit = || peers.until_visit(server, anti_entropy.interval.max(RETRY / 10));
-        let mut needs_extra_round = is_partner || !extra_round.is_done.get() || self.is_lag_unknown();
-        // A large cluster spreads its first rounds, so that a server does not call all peers at once.
+        let mut needs_extra_pass = is_partner || !extra_pass.is_done.get() || self.is_lag_unknown();
+        // A large cluster spreads its first passes, so that a server does not call all peers at once.
         if !is_partner && peers.is_large() {
-            let pause = if needs_extra_round {
-                FIRST_ROUND_SPACING * peers.positions_ahead(server)
+            let pause = if needs_extra_pass {
+                FIRST_PASS_SPACING * peers.positions_ahead(server)
             } else {
                 until_visit()
             };
-            needs_extra_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
+            needs_extra_pass |= timeout(pause, extra_pass.requested.notified()).await.is_ok();
         }
-        let mut memory = RoundMemory::default();
+        let mut memory = PassMemory::default();
         loop {
             let mut pause = until_visit();
-            extra_round.is_done.set(!needs_extra_round);
+            extra_pass.is_done.set(!needs_extra_pass);
             if !is_trusted_in(kind, &owners.replica) {
                 pause = RETRY;
-            } else if (needs_extra_round || starts_periodic_rounds) && peers.is_up(server) {
+            } else if (needs_extra_pass || starts_periodic_passes) && peers.is_up(server) {
                 // Boxed, because each peer has such a task, and most of them sleep.
-                let ended = Box::pin(self.round(&memory)).await;
+                let ended = Box::pin(self.pass(&memory)).await;
                 memory.has_failed = ended.is_err();
-                let again_in = self.next_extra_round(ended);
-                needs_extra_round = again_in.is_some();
+                let again_in = self.next_extra_pass(ended);
+                needs_extra_pass = again_in.is_some();
                 pause = again_in.unwrap_or(pause);
             }
-            // A pair is settled once it has had the complete round that the membership change needs.
+            // A pair is settled once it has had the complete pass that the membership change needs.
             let is_unsettled = is_partner && !pair.is_settled.get();
             if is_unsettled {
                 pause = pause.min(RETRY);
             }
-            // A *whole* round includes the large partitions that other rounds skip for a while.
-            let mut needs_whole_round = is_unsettled || self.is_lag_unknown();
-            extra_round.is_done.set(!(needs_extra_round || needs_whole_round));
-            needs_whole_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
-            if needs_whole_round {
-                needs_extra_round = true;
+            // A *whole* pass includes the large partitions that other passes skip for a while.
+            let mut needs_whole_pass = is_unsettled || self.is_lag_unknown();
+            extra_pass.is_done.set(!(needs_extra_pass || needs_whole_pass));
+            needs_whole_pass |= timeout(pause, extra_pass.requested.notified()).await.is_ok();
+            if needs_whole_pass {
+                needs_extra_pass = true;
                 memory.rests.end_all();
             }
         }
     }
 
-    /// Repeats rounds until one has covered every record.
-    async fn complete_round(&self) {
-        let mut memory = RoundMemory::default();
+    /// Repeats passes until one has covered every record.
+    async fn complete_pass(&self) {
+        let mut memory = PassMemory::default();
         memory.stagger.is_urgent = true;
         while !self.anti_entropy.with(self.server).shared.is_empty() {
             if self.owners.peers.is_up(self.server) {
-                memory.has_failed = Box::pin(self.round(&memory)).await.is_err();
+                memory.has_failed = Box::pin(self.pass(&memory)).await.is_err();
             }
             if memory.was_complete.get() {
                 return;
@@ -141,11 +141,11 @@ impl AntiEntropySchedule {
         }
     }
 
-    /// Runs one round. A complete round is reported to the tracker of how far other datacenters lag behind, and it
+    /// Runs one pass. A complete pass is reported to the tracker of how far other datacenters lag behind, and it
     /// counts towards a membership change.
-    async fn round(&self, memory: &RoundMemory) -> Result<RoundEnd, Halt> {
+    async fn pass(&self, memory: &PassMemory) -> Result<PassEnd, Halt> {
         let pair = self.anti_entropy.with(self.server);
-        let round = AntiEntropyRound {
+        let pass = AntiEntropyPass {
             kind: self.kind,
             owners: &self.owners,
             anti_entropy: &self.anti_entropy,
@@ -154,7 +154,7 @@ impl AntiEntropySchedule {
             server: self.server,
             pair,
             stagger: &memory.stagger,
-            // After a failed round, transfers go one at a time.
+            // After a failed pass, transfers go one at a time.
             exchanges: ExchangePermits::new(memory.has_failed),
             unwanted: &memory.unwanted,
             rests: &memory.rests,
@@ -163,30 +163,30 @@ impl AntiEntropySchedule {
             is_ahead: Cell::new(None),
         };
         let began = Instant::now();
-        let ended = round.run().await?;
-        if matches!(ended, RoundEnd::Later) {
+        let ended = pass.run().await?;
+        if matches!(ended, PassEnd::Later) {
             return Ok(ended);
         }
-        memory.was_complete.set(!round.has_left_out.get() && !round.has_pushed_runs.get());
+        memory.was_complete.set(!pass.has_left_out.get() && !pass.has_pushed_runs.get());
         if let Some(datacenter) = self.far_datacenter() {
             memory.stagger.has_led.set(false);
-            round.note_compared(datacenter, began);
+            pass.note_compared(datacenter, began);
         }
         if self.owners.peers.is_partner(self.server) && !pair.is_settled.get() {
-            // `Done` makes the peer sync its disk. Send it again here: the round skips it if the roots agree, and
+            // `Done` makes the peer sync its disk. Send it again here: the pass skips it if the roots agree, and
             // otherwise ignores the reply.
-            pair.is_settled.set(!round.has_left_out.get() && round.ask(Compare::Done).await.is_ok());
+            pair.is_settled.set(!pass.has_left_out.get() && pass.ask(Compare::Done).await.is_ok());
         }
         Ok(ended)
     }
 
-    /// The delay before a follow-up round. `None` if no follow-up is needed, because the servers agree or the round
+    /// The delay before a follow-up pass. `None` if no follow-up is needed, because the servers agree or the pass
     /// transferred nothing.
-    fn next_extra_round(&self, ended: Result<RoundEnd, Halt>) -> Option<Duration> {
+    fn next_extra_pass(&self, ended: Result<PassEnd, Halt>) -> Option<Duration> {
         match ended {
-            Ok(RoundEnd::Agreed | RoundEnd::Repaired(0)) => None,
-            Ok(RoundEnd::Repaired(_)) if !self.anti_entropy.with(self.server).is_far => Some(AFTER_REPAIR),
-            Ok(RoundEnd::Repaired(_) | RoundEnd::Later) => Some(RETRY),
+            Ok(PassEnd::Agreed | PassEnd::Repaired(0)) => None,
+            Ok(PassEnd::Repaired(_)) if !self.anti_entropy.with(self.server).is_far => Some(AFTER_REPAIR),
+            Ok(PassEnd::Repaired(_) | PassEnd::Later) => Some(RETRY),
             Err(halt) => {
                 tracing::debug!(server = ?self.server, %halt, "an anti-entropy round could not be finished");
                 Some(RETRY)
@@ -202,7 +202,7 @@ impl AntiEntropySchedule {
         self.owners.peers.far_datacenter(self.server)
     }
 
-    /// Whether the lag of the peer's datacenter is unknown until a round has completed.
+    /// Whether the lag of the peer's datacenter is unknown until a pass has completed.
     fn is_lag_unknown(&self) -> bool {
         self.far_datacenter().is_some_and(|datacenter| self.owners.lags.is_unsure(datacenter))
     }

@@ -20,14 +20,14 @@ use dkvs_replica::{RECORDS_MAX, ReplicaError, WriteOptions, read_record, storage
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
-use super::{AntiEntropyRound, Halt};
+use super::{AntiEntropyPass, Halt};
 use crate::shared::owners::{FetchedRecord, Owners, len_of, without_digests};
 use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};
 
 /// The most attempts at one request while the peer is overloaded.
 const CAPACITY_TRIES: u32 = 50;
 
-/// How many of the round's permits for concurrent exchanges one batch takes. A single record takes one.
+/// How many of the pass's permits for concurrent exchanges one batch takes. A single record takes one.
 const PERMITS_PER_BATCH: u32 = 4;
 
 /// Per-record overhead charged to the rate limit, in bytes.
@@ -44,7 +44,7 @@ pub(super) struct Differences<'a> {
     pub(super) held: &'a [(Bytes, EntryHash)],
 }
 
-impl AntiEntropyRound<'_> {
+impl AntiEntropyPass<'_> {
     /// Copies the records that only one side has. Returns the keys that both have, and that still differ.
     pub(super) async fn copy_missing(&self, differences: &Differences<'_>) -> Result<Vec<Bytes>, Halt> {
         let Differences { here, at_peer, held } = differences;
@@ -77,7 +77,7 @@ impl AntiEntropyRound<'_> {
             match merged {
                 Some(()) => self.count_moved(entries.len()),
                 // The peer permanently refuses some record of the batch. Send them one by one, which delivers the rest
-                // and shows whether the round is incomplete.
+                // and shows whether the pass is incomplete.
                 None => self.exchange_each(&rest_of_keys[..len]).await?,
             }
             rest_of_keys = &rest_of_keys[len..];
@@ -162,7 +162,7 @@ impl AntiEntropyRound<'_> {
     }
 
     /// Relays records from another datacenter to the owners in this one. An owner that misses them catches up in its
-    /// own anti-entropy rounds.
+    /// own anti-entropy passes.
     async fn spread(&self, entries: &[Entry]) {
         let owners = self.owners;
         let deadline = Instant::now() + self.owners.call_max;
@@ -175,7 +175,7 @@ impl AntiEntropyRound<'_> {
     }
 
     /// Proposes registers again, which writes them to all their owners. Halts if some were proposed, but none reached
-    /// the peer. If none could be proposed, the round continues but is marked incomplete.
+    /// the peer. If none could be proposed, the pass continues but is marked incomplete.
     pub(super) async fn repropose_all(&self, names: &[Bytes]) -> Result<(), Halt> {
         let began = Instant::now();
         let reproposed = self.registers.repropose(names).await;

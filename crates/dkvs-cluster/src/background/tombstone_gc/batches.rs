@@ -1,5 +1,5 @@
-//! The keys of a tombstone GC round: reads them from the tombstone index in batches, and stores them compactly while
-//! the round waits for old messages to expire.
+//! The keys of a tombstone GC cycle: reads them from the tombstone index in batches, and stores them compactly while
+//! the cycle waits for old messages to expire.
 
 use bytes::{Buf, BufMut, Bytes};
 use dkvs_core::merkle::EntryHash;

@@ -1,7 +1,7 @@
 //! Tombstone GC: removes a tombstone once it is proven that no older value of its key exists anywhere.
 //!
 //! If an older value outlives the tombstone, replication resurrects it. A grace period cannot rule that out, because a
-//! copy, a hint or a message may be arbitrarily old. So the key's first owner leads a *round*, which collects a proof
+//! copy, a hint or a message may be arbitrarily old. So the key's first owner leads a *cycle*, which collects a proof
 //! from *all* servers of the ring. Each phase starts when every server has answered the previous one:
 //!
 //! ```text
@@ -14,14 +14,14 @@
 //!   Forget    each server removes the record if it is unchanged; the first owner goes last
 //! ```
 //! A *watch* is a server's mark on a key, unrelated to the watches of clients. Any other write to the key breaks the
-//! watch, and drops the key from the round. The full argument is in docs/internals/decisions/0013.
+//! watch, and drops the key from the cycle. The full argument is in docs/internals/decisions/0013.
 //!
-//! The pause lasts about a minute, so a round must take all keys deleted during the previous one, possibly millions.
+//! The pause lasts about a minute, so a cycle must take all keys deleted during the previous one, possibly millions.
 //! They are pipelined in [`batches`]: the first batch's pause runs while later batches are being watched. In a large
-//! cluster, [time slots](crate::shared::gc_schedule) make rounds rarer and larger.
+//! cluster, [time slots](crate::shared::gc_schedule) make cycles rarer and larger.
 //!
 //! Invariants:
-//! - A proof stays true: once no older value exists, none can appear. So a round may stop at any point, and the last
+//! - A proof stays true: once no older value exists, none can appear. So a cycle may stop at any point, and the last
 //!   phase may run late or twice.
 //! - A key that is written meanwhile has a different record, and keeps it.
 //!
@@ -59,23 +59,23 @@ use crate::shared::peers::another_question;
 /// Concurrent batches overlap their waits for disks and peers.
 const BATCHES_IN_FLIGHT: usize = 4;
 
-/// The memory for a round's keys on a machine with ample memory. The rest of tombstone GC's memory share is for the
+/// The memory for a cycle's keys on a machine with ample memory. The rest of tombstone GC's memory share is for the
 /// watches.
-const ROUND_BYTES_MAX: usize = 512 << 20;
+const CYCLE_BYTES_MAX: usize = 512 << 20;
 
-/// Every release can watch at least this many keys, or key bytes, per round. Beyond that, a server that refuses a whole
+/// Every release can watch at least this many keys, or key bytes, per cycle. Beyond that, a server that refuses a whole
 /// batch is assumed to be full.
 const WATCHED_KEYS_MIN: usize = 16_384;
 const WATCHED_BYTES_MIN: usize = (1 << 20) - KEY_LEN_MAX;
 
-/// A phase is retried while the server is up, so that one slow reply does not waste a round.
+/// A phase is retried while the server is up, so that one slow reply does not waste a cycle.
 const PHASE_TRIES: u32 = 5;
 const PHASE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// For each key of a batch, whether it has passed a phase on one server.
 type Passed = Vec<bool>;
 
-/// Why a round stopped early. Its remaining tombstones stay.
+/// Why a cycle stopped early. Its remaining tombstones stay.
 #[derive(Debug, thiserror::Error)]
 enum GcHalt {
     #[error("server {0} does not answer: {1:?}")]
@@ -105,7 +105,7 @@ pub(crate) async fn run(
     let mut schedule = GcSchedule::default();
     let mut is_behind = false;
     loop {
-        // A full round has left tombstones behind, so the next one waits for neither the interval nor a time slot.
+        // A full cycle has left tombstones behind, so the next one waits for neither the interval nor a time slot.
         let is_due = is_behind || {
             sleep(interval).await;
             schedule.next_interval(&owners.peers)
@@ -117,18 +117,18 @@ pub(crate) async fn run(
             continue;
         }
         number = number.wrapping_add(1);
-        let round = GcRound { owners: &owners, views: &views, message_life, number };
-        match round.run(&mut after).await {
+        let cycle = GcCycle { owners: &owners, views: &views, message_life, number };
+        match cycle.run(&mut after).await {
             Ok(was_full) => {
                 is_behind = was_full;
-                schedule.note_round(&owners.peers);
+                schedule.note_cycle(&owners.peers);
             }
             Err(halt) => tracing::debug!(%halt, "cannot remove deleted keys now"),
         }
     }
 }
 
-/// Whether a round is worthwhile: this server is the first owner of at least `keys_min` tombstones, or of a whole
+/// Whether a cycle is worthwhile: this server is the first owner of at least `keys_min` tombstones, or of a whole
 /// batch. In a small cluster the answer is always yes, without a scan.
 async fn has_tombstones(owners: &Owners, keys_min: usize) -> bool {
     if !owners.peers.is_large() {
@@ -138,15 +138,15 @@ async fn has_tombstones(owners: &Owners, keys_min: usize) -> bool {
     scan.next(owners).await.is_ok_and(|batch| batch.len() >= keys_min || !scan.is_over())
 }
 
-struct GcRound<'a> {
+struct GcCycle<'a> {
     owners: &'a Rc<Owners>,
     views: &'a Views,
     message_life: Duration,
     number: u64,
 }
 
-impl GcRound<'_> {
-    /// Starts at the cursor `after`, and advances it. Returns whether the round filled up before the scan ended.
+impl GcCycle<'_> {
+    /// Starts at the cursor `after`, and advances it. Returns whether the cycle filled up before the scan ended.
     async fn run(&self, after: &mut Option<Bytes>) -> Result<bool, GcHalt> {
         let me = self.owners.peers.me;
         let others: Vec<ServerIndex> = self.owners.peers.others().collect();
@@ -154,7 +154,7 @@ impl GcRound<'_> {
         let (fenced, is_full) = self.fence_all(&everybody, after).await?;
         let confirm = async |(fenced_at, keys): (Instant, PackedKeys)| {
             // `message_life` is the longest time for which a message stays valid. The extra eighth lets work in flight
-            // finish. Keys with slower work wait for another round.
+            // finish. Keys with slower work wait for another cycle.
             sleep_until(fenced_at + self.message_life + self.message_life / 8).await;
             let mut keys = keys.unpack();
             // Confirm runs twice, because an older value may reach a server after that server has confirmed, but before
@@ -170,7 +170,7 @@ impl GcRound<'_> {
         if confirmed.is_empty() {
             return Ok(false);
         }
-        // Record the round before any tombstone is removed, so that a server restored from a backup with the older
+        // Record the cycle before any tombstone is removed, so that a server restored from a backup with the older
         // values is detected at startup.
         let counted = rollback_detection::count_all(self.owners, self.views).await;
         counted.map_err(|(server, reason)| GcHalt::NotAnswered(server, reason))?;
@@ -189,8 +189,8 @@ impl GcRound<'_> {
         Ok(is_full)
     }
 
-    /// Runs `Watch` and `Fence` until the tombstones run out or the round is full. Returns the batches with their fence
-    /// times, and whether the round is full.
+    /// Runs `Watch` and `Fence` until the tombstones run out or the cycle is full. Returns the batches with their fence
+    /// times, and whether the cycle is full.
     async fn fence_all(
         &self,
         everybody: &[ServerIndex],
@@ -214,16 +214,16 @@ impl GcRound<'_> {
             Ok((asked, keys, Instant::now(), end))
         };
         let mut batches = pin!(batches.map_ok(fence).try_buffered(self.batches_in_flight()));
-        // Every server leads a round, and all those rounds share the watch limit.
+        // Every server leads a cycle, and all those cycles share the watch limit.
         let keys_max = memory::scaled(WATCHES_MAX, Share::TombstoneGc) / everybody.len();
-        let bytes_max = memory::scaled(ROUND_BYTES_MAX, Share::TombstoneGc);
+        let bytes_max = memory::scaled(CYCLE_BYTES_MAX, Share::TombstoneGc);
         let mut fenced = Vec::new();
         let mut fenced_keys = 0;
         let mut fenced_bytes = 0;
         let mut asked_keys = 0;
         let mut asked_bytes = 0;
         while let Some(((batch_len, batch_bytes), keys, fenced_at, end)) = batches.try_next().await? {
-            // A whole batch has failed, late in the round. A server probably has no watches left, so the next round
+            // A whole batch has failed, late in the cycle. A server probably has no watches left, so the next cycle
             // starts at this batch.
             if keys.is_empty()
                 && fenced_keys > 0
@@ -333,12 +333,12 @@ impl GcRound<'_> {
 
     /// Runs one phase on one server.
     async fn ask(&self, server: ServerIndex, phase: ForgetStep, keys: &[ReapKey]) -> Result<Passed, GcHalt> {
-        let round = self.number;
+        let cycle = self.number;
         let indices = if server == self.owners.peers.me {
-            run_phase(self.owners, server, round, phase, keys, &Lease::unlimited()).await?
+            run_phase(self.owners, server, cycle, phase, keys, &Lease::unlimited()).await?
         } else {
             let halt = |(server, reason)| GcHalt::NotAnswered(server, reason);
-            let ask = Ask::Reap { round, step: phase, keys: keys.to_vec() };
+            let ask = Ask::Reap { round: cycle, step: phase, keys: keys.to_vec() };
             let answer = rollback_detection::ask(self.owners, server, ask).await.map_err(halt)?;
             let ReplicaAnswer::Reap(indices) = answer else { return Err(halt((server, another_question()))) };
             indices
@@ -354,12 +354,12 @@ impl GcRound<'_> {
     }
 }
 
-/// Runs a phase of the round that `from` leads on the local replica. Returns the indices of the keys that pass, after
+/// Runs a phase of the cycle that `from` leads on the local replica. Returns the indices of the keys that pass, after
 /// pending writes are committed and, for `Confirm`, synced.
 pub(crate) async fn run_phase(
     owners: &Owners,
     from: ServerIndex,
-    round: u64,
+    cycle: u64,
     phase: ForgetStep,
     keys: &[ReapKey],
     lease: &Lease,
@@ -369,7 +369,7 @@ pub(crate) async fn run_phase(
         peers.check().map_err(ReplicaError::Refused)?;
         if lease.holds() { Ok(()) } else { Err(ReplicaError::Refused(Refusal::Overloaded)) }
     };
-    let passed = replica.gc_step(from, round, phase, keys, check).await?;
+    let passed = replica.gc_step(from, cycle, phase, keys, check).await?;
     replica.all_done(phase == ForgetStep::Confirm).await?;
     Ok(passed)
 }

@@ -81,7 +81,7 @@ impl Dispatcher {
         answer(reply, keys.iter().map(digest).collect::<Result<_, _>>().map(ReplicaAnswer::Digests));
     }
 
-    /// Answers one comparison of a peer's anti-entropy round.
+    /// Answers one comparison of a peer's anti-entropy pass.
     pub(super) fn compare_quorum_keys(
         self: &Rc<Self>,
         from: ServerIndex,
@@ -96,11 +96,11 @@ impl Dispatcher {
         });
     }
 
-    /// Runs one phase of a peer's tombstone GC round.
+    /// Runs one phase of a peer's tombstone GC cycle.
     pub(super) fn gc_phase(
         self: &Rc<Self>,
         from: ServerIndex,
-        round: u64,
+        cycle: u64,
         phase: ForgetStep,
         keys: Vec<ReapKey>,
         lease: Lease,
@@ -108,7 +108,7 @@ impl Dispatcher {
     ) {
         self.later(reply, async move |dispatcher| {
             keys.iter().try_for_each(|asked| check_key(&asked.key))?;
-            let passed = run_phase(&dispatcher.owners, from, round, phase, &keys, &lease).await;
+            let passed = run_phase(&dispatcher.owners, from, cycle, phase, &keys, &lease).await;
             passed.map(ReplicaAnswer::Reap).map_err(ReplicaError::refusal)
         });
     }

@@ -208,7 +208,7 @@ impl DiskCheck {
     async fn hear_until(&self, is_enough: impl Fn(&[Testimony]) -> bool) {
         let peers = &self.owners.peers;
         let testimonies = &self.testimonies;
-        let first_round = &Semaphore::new(WITNESSES_AT_ONCE);
+        let first_attempts = &Semaphore::new(WITNESSES_AT_ONCE);
         // Each witness is asked again and again, until it confirms. `last` is its previous answer.
         let attempts = |server: ServerIndex| {
             Box::pin(stream::unfold(None, move |last| async move {
@@ -219,7 +219,7 @@ impl DiskCheck {
                         peers.visit(server).await
                     }
                     None if peers.is_large() && !peers.is_neighbor(server) => {
-                        first_round.acquire().await.ok()
+                        first_attempts.acquire().await.ok()
                     }
                     None => None,
                 };

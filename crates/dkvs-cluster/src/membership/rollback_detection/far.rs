@@ -1,7 +1,7 @@
 //! [Rollback detection](crate::membership::rollback_detection) across datacenters. A *far* server is in another
 //! datacenter.
 //!
-//! Each disk has a *GC count*, the number of tombstone GC rounds that it took part in. Peers store that count, so a
+//! Each disk has a *GC count*, the number of tombstone GC cycles that it took part in. Peers store that count, so a
 //! disk with a lower one was rolled back. But a datacenter cannot vouch for itself, because all its disks may have been
 //! restored together. So at startup a server also requests its count from a far server, its *witness*. Until it has the
 //! reply, it serves its own datacenter but exchanges no records with the others.
@@ -71,7 +71,7 @@ pub(crate) async fn verify_disk(membership: &Membership) -> bool {
         let ask = |server| {
             Box::pin(async move {
                 check_own_disk(peers, server).await?;
-                highest_seen(peers, server, Counter::GcRounds, disk).await
+                highest_seen(peers, server, Counter::GcCycles, disk).await
             })
         };
         if let Ok((count, _)) = select_ok(peers.by_liveness(&far).into_iter().take(WITNESSES).map(ask)).await

@@ -2,7 +2,7 @@
 //!
 //! Such a disk may hold values whose tombstones [were collected](crate::background::tombstone_gc) since, and would
 //! resurrect them. The view names each server's disk, which exposes an empty or replaced one. But a backup has the
-//! right disk id. So each disk also counts the GC rounds it took part in, and the peers remember that *GC count*:
+//! right disk id. So each disk also counts the GC cycles it took part in, and the peers remember that *GC count*:
 //!
 //! ```text
 //!   before GC removes tombstones:   each server increments its count, and all servers store all counts
@@ -95,7 +95,7 @@ enum Verdict {
 }
 
 /// Asks the peers for their view and this disk's counters, until at least one answers. Adopts a newer view, and returns
-/// false if the disk has missed a round of GC. Calls `when_alone` each time that all peers were absent.
+/// false if the disk has missed a cycle of GC. Calls `when_alone` each time that all peers were absent.
 pub(crate) async fn verify_disk(membership: &Membership, start: Start, when_alone: impl Fn()) -> bool {
     let peers = &membership.owners.peers;
     // A disk may have been too full to store an id. Such a disk has never taken part in GC.
@@ -105,7 +105,7 @@ pub(crate) async fn verify_disk(membership: &Membership, start: Start, when_alon
     let mut asks_all = start != Start::New || !peers.is_large();
     let is_higher = |seen: u64| start != Start::New && seen > own;
     while peers.others().next().is_some() {
-        let next_round = Instant::now() + ANSWER_MAX;
+        let next_attempt = Instant::now() + ANSWER_MAX;
         let (verdict, ()) = tokio::join!(
             biased;
             compare_gc_count(membership, disk, asks_all, is_higher),
@@ -117,7 +117,7 @@ pub(crate) async fn verify_disk(membership: &Membership, start: Start, when_alon
             Verdict::RolledBack => return false,
         }
         asks_all = true;
-        sleep_until(next_round).await;
+        sleep_until(next_attempt).await;
     }
     membership.is_count_frozen.set(false);
     true
@@ -141,7 +141,7 @@ async fn compare_gc_count(
             membership.meet(server).await?;
             has_met.set(true);
         }
-        highest_seen(peers, server, Counter::GcRounds, disk).await.ok()
+        highest_seen(peers, server, Counter::GcCycles, disk).await.ok()
     };
     let servers = peers.successors().filter(|&server| asks_all || peers.is_neighbor(server));
     let mut asked: FuturesUnordered<_> = servers.map(ask).collect();

@@ -19,9 +19,9 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub(super) enum Counter {
-    /// Counts rounds of tombstone GC. A disk that has missed a round may resurrect deleted values, so it must not
+    /// Counts cycles of tombstone GC. A disk that has missed a cycle may resurrect deleted values, so it must not
     /// serve.
-    GcRounds,
+    GcCycles,
     /// Counts votes on registers, and the time up to the last write. A disk that has lost some of them may contradict
     /// itself, so it [must not count](super::disk_check).
     Votes,
@@ -35,7 +35,7 @@ pub(super) async fn highest_seen(
     disk: DiskId,
 ) -> Result<u64, OwnerAnswer> {
     let ask = match counter {
-        Counter::GcRounds => Ask::CountOf(disk),
+        Counter::GcCycles => Ask::CountOf(disk),
         Counter::Votes => Ask::Register(RegisterAsk::CountOf(disk)),
     };
     let answer = peers.ask(witness, ask, Instant::now() + ANSWER_MAX).await?;

@@ -100,7 +100,7 @@ pub(super) struct PutPlan {
 /// The party that waits for a put's result.
 pub(super) enum Requester {
     Client(ClientReply),
-    /// A round of edits, or eviction.
+    /// A batch of edits, or eviction.
     Callback(Box<dyn FnOnce(Result<PutDone, Failure>)>),
 }
 

@@ -66,7 +66,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::edit::round::EditQueues;
+use self::edit::batch::EditQueues;
 use self::edit::tidy::UntidyKeys;
 use self::outbox::Outbox;
 use self::put::ArrivedPut;

@@ -4,7 +4,7 @@
 //! The relay answers when those owners have acknowledged, or after a short wait. From then on it is like a coordinator
 //! that has answered its client: each owner gets the records or a hint, unless the relay crashes first.
 //!
-//! While a record waits here, its key is marked as in use, which drops the key from any round of tombstone GC.
+//! While a record waits here, its key is marked as in use, which drops the key from any cycle of tombstone GC.
 //! Otherwise the record could reach an owner after the key's tombstone was collected, and resurrect a value.
 
 use std::cell::RefCell;

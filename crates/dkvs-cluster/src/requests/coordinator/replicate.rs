@@ -166,7 +166,7 @@ impl Replication {
                 WriteStep::Answer => Box::pin(self.coordinator.answer_after_hints(&mut put)).await,
                 WriteStep::SecondEvent(missed) => {
                     match Box::pin(self.coordinator.make_second_event(&put, &missed)).await {
-                        Ok(second) => self.begin_second_round(index, &mut put, second),
+                        Ok(second) => self.replicate_second_event(index, &mut put, second),
                         Err(_) if peers.check().is_err() => return self.move_to_next_ring(put),
                         Err(error) => put.write.second_event_failed(to_owner_answer(error)),
                     }
@@ -183,7 +183,7 @@ impl Replication {
     }
 
     /// Replicates the record of the second event. Pending replies about the first event are discarded.
-    fn begin_second_round(&mut self, index: PutIndex, put: &mut ActivePut, second: Made) {
+    fn replicate_second_event(&mut self, index: PutIndex, put: &mut ActivePut, second: Made) {
         self.under_way.clear();
         self.merges = Packer::default();
         put.event = Some(second.event);

@@ -259,7 +259,7 @@ impl Registers {
             last_commit.update(|last| commit.max(last));
             Ok(())
         };
-        // The server that leads the GC round times out soon, so the work must not be throttled for long.
+        // The server that leads the GC cycle times out soon, so the work must not be throttled for long.
         let pacing = Pacing::KeepUp(Some(Instant::now() + CALL_MAX / 4));
         replica
             .visit_run(RecordKind::Register, names, pacing, &remove)

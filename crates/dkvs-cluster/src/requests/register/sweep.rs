@@ -105,7 +105,7 @@ impl Registers {
         self.for_each_due(Due::Deleted, until, is_first, add_page).await;
         let rest = batch.take();
         if rest.len() >= schedule.keys_min(peers) && self.collect(rest, until).await {
-            schedule.note_round(peers);
+            schedule.note_cycle(peers);
         }
     }
 
@@ -165,7 +165,7 @@ impl Registers {
             let owned = of(server, true);
             if owned.is_empty() { None } else { Some(RegisterAsk::Forget(owned)) }
         };
-        // This server forgets last, so that it still finds the tombstones if the round fails.
+        // This server forgets last, so that it still finds the tombstones if the cycle fails.
         !tombstones.is_empty()
             && self.ask_others(erase).await
             && self.ask_others(forget).await
@@ -180,7 +180,7 @@ impl Registers {
             let deadline = Instant::now() + CALL_MAX;
             loop {
                 match peers.ask(server, Ask::Register(ask.clone()), deadline).await {
-                    // Retry, because in a large busy cluster some overloaded server would otherwise fail every round.
+                    // Retry, because in a large busy cluster some overloaded server would otherwise fail every cycle.
                     Err(OwnerAnswer::Refused(Refusal::Overloaded))
                         if Instant::now() + BUSY_PAUSE < deadline =>
                     {

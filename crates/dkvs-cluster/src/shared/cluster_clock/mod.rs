@@ -27,10 +27,10 @@ use crate::shared::peers::Peers;
 /// The timeout for reading a witness's clock. A slower answer would be too imprecise.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
-/// Ping intervals between two rounds of polling while all clocks agree. Otherwise there is a round in every interval.
-const ROUND_PINGS: u32 = 10;
+/// Ping intervals between two polls of the witnesses while all clocks agree. Otherwise there is one in every interval.
+const POLL_PINGS: u32 = 10;
 
-/// The pause between two rounds until a witness has answered.
+/// The pause between two polls until a witness has answered.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 /// Two readings of an origin differ by this much, because both clocks are rounded to milliseconds.
@@ -46,17 +46,17 @@ pub(crate) struct ClusterClock {
     /// An [origin](Heard::origin) at which the present samples accept the local clock. While that origin lasts,
     /// requests read the time without the lock. It is written only under the lock.
     accepted_origin: AtomicU64,
-    /// Notified when the local clock has jumped, which starts the next round at once.
+    /// Notified when the local clock has jumped, which starts the next poll at once.
     jumped: Notify,
 }
 
 #[derive(Default)]
 struct Heard {
     clocks: Clocks<ServerName>,
-    /// Whether the time is confirmed: a witness has agreed with the local clock, or a whole round has ended with some
+    /// Whether the time is confirmed: a witness has agreed with the local clock, or a whole poll has ended with some
     /// answers.
     is_enough: bool,
-    /// The local wall clock minus the steady clock, at the start of the last completed round. It changes when the wall
+    /// The local wall clock minus the steady clock, at the start of the last completed poll. It changes when the wall
     /// clock jumps.
     origin: WallMs,
 }
@@ -146,7 +146,7 @@ impl ClusterClock {
                 continue;
             }
             self.heard().is_enough = true;
-            for _ in 0..ROUND_PINGS {
+            for _ in 0..POLL_PINGS {
                 let has_jumped = timeout(ping_interval, self.jumped.notified()).await.is_ok();
                 if has_jumped || !self.heard().clocks.all_agree((self.wall)(), (self.steady)()) {
                     break;

@@ -44,14 +44,14 @@ struct Lag {
 
 struct Hinted {
     oldest: Ms,
-    /// The oldest write among the hints that were stored since the last pass began.
+    /// The oldest write among the hints that were stored since the last pass over the hints began.
     oldest_new: Option<Ms>,
 }
 
 /// The writes that a datacenter may lack, although they are neither in flight nor in a hint.
 struct Unsure {
     oldest: Ms,
-    /// When it became unknown what the datacenter lacks. Anti-entropy rounds that began earlier cannot resolve that
+    /// When it became unknown what the datacenter lacks. Anti-entropy passes that began earlier cannot resolve that
     /// doubt.
     noted: Ms,
     /// The partitions that anti-entropy has compared since `noted`.
@@ -147,13 +147,13 @@ impl Lags {
         });
     }
 
-    /// Whether a datacenter's lag is in doubt until a complete round of anti-entropy has run.
+    /// Whether a datacenter's lag is in doubt until a complete pass of anti-entropy has run.
     pub(crate) fn is_unsure(&self, datacenter: &str) -> bool {
         self.with(datacenter, |lag| lag.unsure.is_some()).unwrap_or(false)
     }
 
-    /// Records a complete round over the `shared` partitions. `all` lists, for each server of the datacenter, the
-    /// partitions that it shares with this one.
+    /// Records a complete pass of anti-entropy over the `shared` partitions. `all` lists, for each server of the
+    /// datacenter, the partitions that it shares with this one.
     pub(crate) fn compared(
         &self,
         datacenter: &str,

@@ -1,4 +1,4 @@
-//! Staggers the rounds of anti-entropy between two datacenters, so that a record crosses about once.
+//! Staggers the passes of anti-entropy between two datacenters, so that a record crosses about once.
 //!
 //! With three owners on each side, nine pairs find the same difference, and hints may be on their way too. So a pair
 //! waits until both its servers have been *quiet* for a while: not [catching up](crate::shared::peers::far), which is
@@ -10,7 +10,7 @@
 //!               own datacenter   compare their partitions        all that it shares
 //! ```
 //! Records that cross the link are passed on to the other owners there, so little is left for the last phase. Only that
-//! phase counts as a complete round, and in a small cluster it waits for all servers to be quiet. A new datacenter has
+//! phase counts as a complete pass, and in a small cluster it waits for all servers to be quiet. A new datacenter has
 //! nothing to wait for, so its first owners begin at once.
 
 use std::cell::Cell;
@@ -45,7 +45,7 @@ pub(crate) enum Extent {
 /// One pair's progress through these phases.
 #[derive(Default)]
 pub(crate) struct Stagger {
-    /// Whether the led partitions were compared since the last complete round.
+    /// Whether the led partitions were compared since the last complete pass.
     pub(crate) has_led: Cell<bool>,
     /// Whether the pair waits for nobody, because the keys of this server count in no read until it is repaired.
     pub(crate) is_urgent: bool,
@@ -58,7 +58,7 @@ impl Stagger {
         }
         let ring = &peers.ring;
         let me = peers.me;
-        // Only one server of a pair compares the led partitions, and only once between two complete rounds.
+        // Only one server of a pair compares the led partitions, and only once between two complete passes.
         let may_lead = me < far && !self.has_led.get();
         if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {
             return Ok(Extent::Led(led_partitions(ring, me, far)));

@@ -58,7 +58,7 @@ pub(crate) struct Work {
     /// Wakes hinted handoff: the peer is up again, or there is a new hint for it.
     pub(crate) hinted_handoff: Notify,
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
-    pub(crate) anti_entropy: PerKind<ExtraRound>,
+    pub(crate) anti_entropy: PerKind<ExtraPass>,
     pings: PingState,
     last_contact: LastContact,
     /// Whether a call has failed to open a TCP connection to the peer since the health monitor last probed it.
@@ -71,15 +71,15 @@ pub(crate) struct Work {
     window: Window,
 }
 
-/// A request for an anti-entropy round outside the periodic schedule. Such a round is due at startup, and remains due
+/// A request for an anti-entropy pass outside the periodic schedule. Such a pass is due at startup, and remains due
 /// across a ring change.
 #[derive(Debug, Default)]
-pub(crate) struct ExtraRound {
+pub(crate) struct ExtraPass {
     pub(crate) requested: Notify,
     pub(crate) is_done: Cell<bool>,
 }
 
-impl ExtraRound {
+impl ExtraPass {
     pub(crate) fn request(&self) {
         self.is_done.set(false);
         self.requested.notify_one();
@@ -180,7 +180,7 @@ impl Peers {
             let work = next.work(server);
             let earlier = self.work(earlier);
             work.last_contact.set(earlier.last_contact.get());
-            // A large cluster does not repeat its first round of anti-entropy with each peer on every ring.
+            // A large cluster does not repeat its first pass of anti-entropy with each peer on every ring.
             if next.is_large() {
                 for kind in RecordKind::ALL {
                     work.anti_entropy[kind].is_done.set(earlier.anti_entropy[kind].is_done.get());

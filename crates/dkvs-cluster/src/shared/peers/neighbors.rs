@@ -104,9 +104,9 @@ impl Peers {
         }
     }
 
-    /// In a large cluster, skips the anti-entropy rounds at startup with all peers but the neighbors. A new disk needs
+    /// In a large cluster, skips the anti-entropy passes at startup with all peers but the neighbors. A new disk needs
     /// none: it is in a new cluster, or a membership change fills it.
-    pub(crate) fn skip_first_rounds(&self) {
+    pub(crate) fn skip_first_passes(&self) {
         for work in self
             .others()
             .filter(|&server| self.is_large() && !self.is_neighbor(server))

@@ -3,17 +3,17 @@
 //! ```text
 //!   arrive ──> wait for the key ──> read a quorum ──> run on the own record ──> replicate, like a put ──> answer
 //! ```
-//! The edits that wait for a key form a [`round`], which shares one [`read`] and one [`write`](mod@write). The rounds
+//! The edits that wait for a key form a [`batch`], which shares one [`read`] and one [`write`](mod@write). The batches
 //! of a tick share messages. Edits use the cluster's [`time`], and not the local clock alone. Work that needs replies
 //! from all datacenters is left to [`tidy`], in the background.
 //!
 //! # Invariants
-//! - The read begins after all edits of its round have arrived. So a removal covers all that was acknowledged before.
-//! - Even a round that changes nothing is replicated, because its replies may depend on an earlier edit that missed its
+//! - The read begins after all edits of its batch have arrived. So a removal covers all that was acknowledged before.
+//! - Even a batch that changes nothing is replicated, because its replies may depend on an earlier edit that missed its
 //!   quorum, and that edit must then become durable.
 //! - An edit runs at most once. It is never forwarded, and never repeated.
 
-pub(super) mod round;
+pub(super) mod batch;
 
 mod read;
 
@@ -37,7 +37,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::edit::{COMMANDS_MAX, Edit};
 
-use self::round::{EditRound, QueueName, WaitingEdit};
+use self::batch::{EditBatch, QueueName, WaitingEdit};
 use super::Coordinator;
 use super::timer::Times;
 use crate::requests::client_reply::ClientReply;
@@ -57,7 +57,7 @@ impl Coordinator {
         let Edit { key, n, r, w, scoped, stops_at_error, durability, .. } = edit;
         let name = QueueName { key, n, r, w, scoped: scoped.unwrap_or_default() };
         if self.edits.add(name, WaitingEdit { commands, stops_at_error, durability, lease, times, reply }) {
-            self.spawn_rounds();
+            self.spawn_batches();
         }
     }
 
@@ -85,17 +85,17 @@ impl Coordinator {
         edit.commands.iter().map(checked).collect()
     }
 
-    /// Begins the rounds that are ready at the end of this tick.
-    fn spawn_rounds(self: &Rc<Self>) {
+    /// Begins the batches that are ready at the end of this tick.
+    fn spawn_batches(self: &Rc<Self>) {
         let coordinator = self.clone();
         self.spawn(async move {
-            let rounds = coordinator.edits.take_ready();
-            coordinator.run_rounds(rounds).await;
+            let batches = coordinator.edits.take_ready();
+            coordinator.run_batches(batches).await;
         });
     }
 
-    /// Ends a round that has written nothing.
-    fn fail_round(self: &Rc<Self>, EditRound { name, edits, .. }: EditRound, failure: Failure) {
+    /// Ends a batch that has written nothing.
+    fn fail_batch(self: &Rc<Self>, EditBatch { name, edits, .. }: EditBatch, failure: Failure) {
         let answer = match failure {
             // Only the read has missed its quorum. `Failed` would mean that the outcome is unknown.
             Failure::Quorum(missed) => ClientAnswer::Edited(Err(missed)),
@@ -104,12 +104,12 @@ impl Coordinator {
         for edit in edits {
             edit.reply.send(answer.clone());
         }
-        self.end_round(name);
+        self.end_batch(name);
     }
 
-    fn end_round(self: &Rc<Self>, name: QueueName) {
-        if self.edits.end_round(name) {
-            self.spawn_rounds();
+    fn end_batch(self: &Rc<Self>, name: QueueName) {
+        if self.edits.end_batch(name) {
+            self.spawn_batches();
         }
     }
 }

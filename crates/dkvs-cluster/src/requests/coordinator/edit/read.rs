@@ -1,12 +1,12 @@
-//! The quorum read before a *round*: a batch of edits of one key, which share a read and a write.
+//! The quorum read before a *batch*: edits of one key, which share a read and a write.
 //!
 //! The coordinator has usually made the key's last edit itself. So it only requests digests from the other owners, in
-//! one message for many keys. If too few match its own, the round continues in a task of its own, with a full
+//! one message for many keys. If too few match its own, the batch continues in a task of its own, with a full
 //! [get](super::super::get).
 //!
-//! A round on a long record has its own task from the start. It writes and sends the whole record, however short its
-//! commands are, and only the coordinator knows that length. So such a round first reserves its bytes here, in the
-//! budget `edit_bytes`. Short rounds bypass that budget.
+//! A batch on a long record has its own task from the start. It writes and sends the whole record, however short its
+//! commands are, and only the coordinator knows that length. So such a batch first reserves its bytes here, in the
+//! budget `edit_bytes`. Short batches bypass that budget.
 
 use std::rc::Rc;
 
@@ -24,27 +24,27 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
-use super::round::{EditRound, PlannedRound, QueueName, WaitingEdit};
+use super::batch::{EditBatch, PlannedBatch, QueueName, WaitingEdit};
 use crate::requests::coordinator::get::QuorumGet;
 use crate::requests::coordinator::{Coordinator, DIGEST_LEN, ENTRY_LEN};
 
-/// Rounds that write at most this many bytes bypass the budget `edit_bytes`.
+/// Batches that write at most this many bytes bypass the budget `edit_bytes`.
 const SHORT_LEN: usize = 32 << 10;
 
-/// A round that waits for digests.
+/// A batch that waits for digests.
 struct Comparison {
-    planned: PlannedRound,
+    planned: PlannedBatch,
     /// The owners that have answered or are not asked, and whether their records equal this server's.
     is_same: Vec<(ServerIndex, bool)>,
 }
 
 impl Coordinator {
-    /// Runs the quorum read of each round, and then its write.
-    pub(super) async fn run_rounds(self: Rc<Self>, rounds: Vec<EditRound>) {
-        let times = || rounds.iter().map(|round| round.most_patient().times);
+    /// Runs the quorum read of each batch, and then its write.
+    pub(super) async fn run_batches(self: Rc<Self>, batches: Vec<EditBatch>) {
+        let times = || batches.iter().map(|batch| batch.most_patient().times);
         let Some(impatient) = times().map(|times| times.impatient).min() else { return };
         let deadline = times().map(|times| times.deadline.regular).fold(impatient, Instant::max);
-        let mut open: Vec<_> = rounds.into_iter().map(|round| self.begin_comparison(round)).collect();
+        let mut open: Vec<_> = batches.into_iter().map(|batch| self.begin_comparison(batch)).collect();
         let all = 0..open.len();
         self.settle(&mut open, all);
 
@@ -66,15 +66,15 @@ impl Coordinator {
             self.settle(&mut open, indices);
         }
         for late in open.into_iter().flatten() {
-            self.spawn(self.clone().run_round_alone(late.planned));
+            self.spawn(self.clone().run_batch_alone(late.planned));
         }
     }
 
-    /// Prepares the digest comparison of a round. Returns `None` if the round is refused, or moves to a task of its
+    /// Prepares the digest comparison of a batch. Returns `None` if the batch is refused, or moves to a task of its
     /// own.
-    fn begin_comparison(self: &Rc<Self>, round: EditRound) -> Option<Comparison> {
+    fn begin_comparison(self: &Rc<Self>, batch: EditBatch) -> Option<Comparison> {
         let peers = &self.owners.peers;
-        let QueueName { ref key, n, r, w, scoped } = round.name;
+        let QueueName { ref key, n, r, w, scoped } = batch.name;
         let plan = self.quorums(n, r, w, scoped).and_then(|quorums| {
             let slots = self.slots(key, &quorums, false);
             if slots.has(peers.me) { Ok((quorums, slots)) } else { Err(Refusal::NotOwner) }
@@ -82,7 +82,7 @@ impl Coordinator {
         let (quorums, slots) = match plan {
             Ok(plan) => plan,
             Err(refusal) => {
-                self.fail_round(round, Failure::Refused(refusal));
+                self.fail_batch(batch, Failure::Refused(refusal));
                 return None;
             }
         };
@@ -97,22 +97,22 @@ impl Coordinator {
         let counts_here = self.owners.replica.check_up_to_date().is_ok();
         let is_same = not_asked.map(|owner| (owner, counts_here && owner == peers.me)).collect();
         let in_use = self.owners.replica.in_use().begin(key);
-        let is_long = self.owners.replica.load_now([key]) && self.written_len(&round) > SHORT_LEN;
-        let planned = PlannedRound { round, quorums, slots, in_use };
-        // A round must also wait, and so run alone, until peers have confirmed this server's clock.
+        let is_long = self.owners.replica.load_now([key]) && self.written_len(&batch) > SHORT_LEN;
+        let planned = PlannedBatch { batch, quorums, slots, in_use };
+        // A batch must also wait, and so run alone, until peers have confirmed this server's clock.
         if is_long || self.expects_witnesses() {
-            self.spawn(self.clone().run_round_alone(planned));
+            self.spawn(self.clone().run_batch_alone(planned));
             return None;
         }
         Some(Comparison { planned, is_same })
     }
 
-    /// About how many bytes a round will write. Its key must be cached.
-    fn written_len(&self, round: &EditRound) -> usize {
-        self.owners.replica.newest_len(&round.name.key) + round.carried_len()
+    /// About how many bytes a batch will write. Its key must be cached.
+    fn written_len(&self, batch: &EditBatch) -> usize {
+        self.owners.replica.newest_len(&batch.name.key) + batch.carried_len()
     }
 
-    /// Packs the digest requests into messages by owner. Each message lists the indices of its rounds.
+    /// Packs the digest requests into messages by owner. Each message lists the indices of its batches.
     fn pack_questions(&self, open: &[Option<Comparison>]) -> Packer<ServerIndex, usize> {
         let datagram = self.owners.peers.endpoint.batch_capacity();
         let capacity = Capacity { items: datagram.bytes / DIGEST_LEN, ..datagram };
@@ -127,7 +127,7 @@ impl Coordinator {
         packer
     }
 
-    /// Removes from `open` the rounds at `indices` that need no further digest. Each is then written, or falls back to
+    /// Removes from `open` the batches at `indices` that need no further digest. Each is then written, or falls back to
     /// a full get.
     fn settle(self: &Rc<Self>, open: &mut [Option<Comparison>], indices: impl IntoIterator<Item = usize>) {
         let mut puts = Vec::new();
@@ -137,49 +137,49 @@ impl Coordinator {
             };
             // The write also needs this server's record to be cached and intact, which `own_digest` checks.
             if comparison.progress() == Progress::Reached && self.own_digest(comparison.key()).is_some() {
-                puts.extend(self.write_round(comparison.planned, &Record::new()));
+                puts.extend(self.write_batch(comparison.planned, &Record::new()));
             } else {
-                self.spawn(self.clone().run_round_alone(comparison.planned));
+                self.spawn(self.clone().run_batch_alone(comparison.planned));
             }
         }
         self.replicate_in_batches(puts);
     }
 
-    async fn run_round_alone(self: Rc<Self>, mut planned: PlannedRound) {
+    async fn run_batch_alone(self: Rc<Self>, mut planned: PlannedBatch) {
         let read = self.stopping.run_until_cancelled(self.read_for(&mut planned)).await;
         match read.unwrap_or(Err(Failure::Refused(Refusal::Stopping))) {
-            Ok(record) => self.replicate_in_batches(self.write_round(planned, &record)),
-            Err(failure) => self.fail_round(planned.round, failure),
+            Ok(record) => self.replicate_in_batches(self.write_batch(planned, &record)),
+            Err(failure) => self.fail_batch(planned.batch, failure),
         }
     }
 
     /// Returns the record of a quorum, and leaves the key cached.
     async fn read_for(
         &self,
-        PlannedRound { round, quorums, .. }: &mut PlannedRound,
+        PlannedBatch { batch, quorums, .. }: &mut PlannedBatch,
     ) -> Result<Record, Failure> {
-        let WaitingEdit { times, ref lease, .. } = *round.most_patient();
+        let WaitingEdit { times, ref lease, .. } = *batch.most_patient();
         let lease = &lease.clone();
         self.await_witnesses(times.impatient).await;
 
-        self.load_for(round).await?;
-        let len = self.written_len(round);
+        self.load_for(batch).await?;
+        let len = self.written_len(batch);
         if len > SHORT_LEN {
             let permit = times.deadline.run(lease, self.edit_bytes.take(len)).await;
-            round.permit = Some(permit.ok_or(Failure::Refused(Refusal::Overloaded))?);
+            batch.permit = Some(permit.ok_or(Failure::Refused(Refusal::Overloaded))?);
         }
 
-        let key = &round.name.key;
+        let key = &batch.name.key;
         let read = self.read_quorum(QuorumGet { key, quorums, is_sloppy: false, times, lease }).await?;
-        self.load_for(round).await?;
+        self.load_for(batch).await?;
         Ok(read.record)
     }
 
-    async fn load_for(&self, round: &EditRound) -> Result<(), Failure> {
-        let WaitingEdit { times, ref lease, .. } = *round.most_patient();
-        match times.deadline.run(lease, self.owners.replica.load(&round.name.key)).await {
+    async fn load_for(&self, batch: &EditBatch) -> Result<(), Failure> {
+        let WaitingEdit { times, ref lease, .. } = *batch.most_patient();
+        match times.deadline.run(lease, self.owners.replica.load(&batch.name.key)).await {
             Some(loaded) => loaded.map_err(|error| Failure::Refused(error.refusal())),
-            None => Err(self.too_late(round.name.r, times)),
+            None => Err(self.too_late(batch.name.r, times)),
         }
     }
 
@@ -206,7 +206,7 @@ impl Coordinator {
 
 impl Comparison {
     fn key(&self) -> &Bytes {
-        &self.planned.round.name.key
+        &self.planned.batch.name.key
     }
 
     fn answer(&self, owner: ServerIndex) -> Answer<()> {
@@ -218,7 +218,7 @@ impl Comparison {
     }
 
     fn progress(&self) -> Progress {
-        let PlannedRound { quorums, slots, .. } = &self.planned;
+        let PlannedBatch { quorums, slots, .. } = &self.planned;
         slots.progress(Needed::in_counts(quorums, Quorum::r), |owner| self.answer(owner))
     }
 }

@@ -26,8 +26,8 @@ use dkvs_replica::{Edited, WriteOptions};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::batch::QueueName;
 use super::chores::Chores;
-use super::round::QueueName;
 use super::write::WrittenEdit;
 use crate::requests::coordinator::active_put::Requester;
 use crate::requests::coordinator::get::QuorumGet;

@@ -1,5 +1,5 @@
-//! Runs the commands of a *round*, a batch of edits of one key, on this server's record. Then replicates the record
-//! like a put with a context.
+//! Runs the commands of a batch of edits on this server's record. Then replicates the record like a put with a
+//! context.
 
 use std::rc::Rc;
 
@@ -17,8 +17,8 @@ use dkvs_proto::message::edit::EditDone;
 use dkvs_proto::message::replica::Cause;
 use dkvs_replica::{Edited, ReplicaError, UnderWay, WriteOptions};
 
+use super::batch::{EditBatch, PlannedBatch, QueueName, WaitingEdit};
 use super::chores::Chores;
-use super::round::{EditRound, PlannedRound, QueueName, WaitingEdit};
 use crate::requests::coordinator::active_put::{ActivePut, AskedWriteQuorum, LocalWrite, PutPlan, Requester};
 use crate::requests::coordinator::timer::Times;
 use crate::requests::coordinator::{Coordinator, number};
@@ -39,27 +39,27 @@ pub(super) struct WrittenEdit {
 }
 
 impl Coordinator {
-    /// Runs a round's commands on the local record, and returns the put that replicates the result, or `None` if the
-    /// round is refused. The key must be cached. `read` is what the quorum holds beyond this server's record.
-    pub(super) fn write_round(
+    /// Runs a batch's commands on the local record, and returns the put that replicates the result, or `None` if the
+    /// batch is refused. The key must be cached. `read` is what the quorum holds beyond this server's record.
+    pub(super) fn write_batch(
         self: &Rc<Self>,
-        planned: PlannedRound,
+        planned: PlannedBatch,
         read: &Record,
     ) -> Option<Box<ActivePut>> {
-        let PlannedRound { round, quorums, slots, in_use } = planned;
+        let PlannedBatch { batch, quorums, slots, in_use } = planned;
         let Owners { peers, replica, .. } = &*self.owners;
-        let key = round.name.key.clone();
+        let key = batch.name.key.clone();
         // A removal frees space, so a nearly full disk still accepts it.
-        let may_grow = round.edits.iter().flat_map(|edit| &edit.commands).any(Command::may_grow);
+        let may_grow = batch.edits.iter().flat_map(|edit| &edit.commands).any(Command::may_grow);
         let cause = if may_grow { Cause::Put } else { Cause::Background };
-        let durability = round.edits.iter().map(|edit| edit.durability).max().unwrap_or_default();
+        let durability = batch.edits.iter().map(|edit| edit.durability).max().unwrap_or_default();
         let options = WriteOptions { durability, cause, copies: quorums.extra() };
-        let extended_before = self.extended_before(round.began);
+        let extended_before = self.extended_before(batch.began);
         let run_all = |editor: Editor<'_>| {
             let ended_before = if self.finds_all_extensions(&quorums) { extended_before } else { 0 };
             let editor = editor.with_ended_before(ended_before).with_shares_max(self.shares_max());
             let mut run = MergingRunner::new(editor).with_ttls_from(self.owners.clock.latest());
-            let replies: Vec<_> = round.edits.iter().map(|edit| run_edit(&mut run, edit)).collect();
+            let replies: Vec<_> = batch.edits.iter().map(|edit| run_edit(&mut run, edit)).collect();
             (replies, Chores::of(run.editor(), extended_before))
         };
         let edited = peers.check().and_then(|()| {
@@ -70,16 +70,16 @@ impl Coordinator {
         let Edited { result: (replies, chores), record, commit } = match edited {
             Ok(edited) => edited,
             Err(refusal) => {
-                self.fail_round(round, Failure::Refused(refusal));
+                self.fail_batch(batch, Failure::Refused(refusal));
                 return None;
             }
         };
         self.tidy_soon(&key, chores);
-        let WaitingEdit { times, ref lease, .. } = *round.most_patient();
-        let name = round.name.clone();
+        let WaitingEdit { times, ref lease, .. } = *batch.most_patient();
+        let name = batch.name.clone();
         let written = WrittenEdit { name, quorums, slots, in_use, options, record, commit };
         let mut put = self.put_of_edit(written, times, lease.clone());
-        put.client = Some(self.clone().requester(round, replies));
+        put.client = Some(self.clone().requester(batch, replies));
         Some(put)
     }
 
@@ -92,7 +92,7 @@ impl Coordinator {
         ActivePut::new(&self.owners, written, PutPlan { quorums, slots, hint_for: None }, asked, lease, times)
     }
 
-    /// Whether a round's read overlaps the quorum of every edit that has postponed an expiry. Only then may the round
+    /// Whether a batch's read overlaps the quorum of every edit that has postponed an expiry. Only then may the batch
     /// remove expired elements. With several datacenters, only the read in `tidy.rs` guarantees that.
     fn finds_all_extensions(&self, quorums: &Quorums) -> bool {
         let is_majority = |count: &Count| 2 * count.quorum.r() > count.quorum.n();
@@ -105,9 +105,9 @@ impl Coordinator {
         2 * self.owners.peers.ring.datacenters().len().max(1)
     }
 
-    /// Answers the edits of a round once its record has a quorum, or has missed it.
-    fn requester(self: Rc<Self>, round: EditRound, replies: Vec<Replies>) -> Requester {
-        let EditRound { name, edits, permit, .. } = round;
+    /// Answers the edits of a batch once its record has a quorum, or has missed it.
+    fn requester(self: Rc<Self>, batch: EditBatch, replies: Vec<Replies>) -> Requester {
+        let EditBatch { name, edits, permit, .. } = batch;
         Requester::Callback(Box::new(move |outcome| {
             for (edit, replies) in edits.into_iter().zip(replies) {
                 edit.reply.send(match (replies, &outcome) {
@@ -119,7 +119,7 @@ impl Coordinator {
                 });
             }
             drop(permit);
-            self.end_round(name);
+            self.end_batch(name);
         }))
     }
 }

@@ -42,14 +42,14 @@ enum Finding {
 
 pub(in crate::requests::register) struct Missed {
     finding: Cell<Finding>,
-    /// The current pause between two rounds of asking the peers, or `None` during a round.
+    /// The current pause between two polls of the peers, or `None` during a poll.
     pause: Cell<Option<Pause>>,
 }
 
 #[derive(Clone, Copy)]
 struct Pause {
     since: Instant,
-    /// Whether all peers seemed down in the last round.
+    /// Whether all peers seemed down in the last poll.
     was_alone: bool,
 }
 
@@ -106,7 +106,7 @@ impl Registers {
         }
     }
 
-    /// Whether this server was stalled since its last round, or was cut off in that round and no longer is.
+    /// Whether this server was stalled since its last poll, or was cut off in that poll and no longer is.
     fn has_come_back(&self) -> bool {
         let Some(Pause { since, was_alone }) = self.missed.pause.get() else { return false };
         since.elapsed() >= STALL_MIN || was_alone && !self.is_alone()

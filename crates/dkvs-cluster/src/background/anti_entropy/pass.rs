@@ -1,7 +1,7 @@
-//! One anti-entropy round with a peer: decides which partitions to compare, which to skip, and how many to compare
+//! One anti-entropy pass with a peer: decides which partitions to compare, which to skip, and how many to compare
 //! concurrently.
 //!
-//! A *far* peer is in another datacenter, and rounds with such peers [are
+//! A *far* peer is in another datacenter, and passes with such peers [are
 //! staggered](crate::shared::datacenters::stagger). A *distant* peer is far, or at least 20 ms away. Distant pairs keep
 //! more messages in flight, as many as the send window of their network path allows.
 
@@ -11,7 +11,7 @@ use dkvs_proto::message::repair::Compare;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
-use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
+use super::{AntiEntropyPass, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
 use crate::shared::datacenters::stagger::Extent;
 
 /// Nearby differing partitions are compared together, as a *range* of at most this many.
@@ -26,54 +26,54 @@ const GAP_MIN: u64 = 8;
 /// Writes in flight may always explain this many differing partitions.
 const IN_FLIGHT_MIN: u64 = 512;
 
-pub(super) enum RoundEnd {
+pub(super) enum PassEnd {
     /// The root hashes match.
     Agreed,
-    /// This many records were transferred. The next round verifies the result.
+    /// This many records were transferred. The next pass verifies the result.
     Repaired(u64),
-    /// The round has to be repeated: one side is still building its Merkle tree or is busy with a third server, or a
+    /// The pass has to be repeated: one side is still building its Merkle tree or is busy with a third server, or a
     /// far pair may not compare all its partitions yet.
     Later,
 }
 
-impl AntiEntropyRound<'_> {
-    pub(super) async fn run(&self) -> Result<RoundEnd, Halt> {
+impl AntiEntropyPass<'_> {
+    pub(super) async fn run(&self) -> Result<PassEnd, Halt> {
         if self.is_being_filled() {
-            return Ok(RoundEnd::Later);
+            return Ok(PassEnd::Later);
         }
         // In a large cluster, even the root hashes are compared with one peer at a time.
         let first = if self.owners.peers.is_large() { Some(self.exchange_lock.lock().await) } else { None };
-        // Pace only after taking the lock, so that pings never queue behind one waiting round per peer.
+        // Pace only after taking the lock, so that pings never queue behind one waiting pass per peer.
         self.owners.peers.pace(self.server).await;
         let moved_before = self.pair.moved.get();
         if self.differing(0, &[Node::ROOT]).await?.is_empty() {
             self.pair.agreed();
-            return Ok(RoundEnd::Agreed);
+            return Ok(PassEnd::Agreed);
         }
         let mut extent = self.extent().await?;
         if matches!(extent, Extent::Nothing) {
-            return Ok(RoundEnd::Later);
+            return Ok(PassEnd::Later);
         }
         let _only_one = if let Some(held) = first { held } else { self.exchange_lock.lock().await };
         if matches!(extent, Extent::All) {
-            // Check again, because the round that held the lock before may have begun to move records.
+            // Check again, because the pass that held the lock before may have begun to move records.
             extent = self.extent().await?;
         }
         let exchanged = match extent {
-            Extent::Nothing => return Ok(RoundEnd::Later),
+            Extent::Nothing => return Ok(PassEnd::Later),
             // A far pair begins with the partitions of which each server is the first owner in its datacenter.
             Extent::Led(led) => {
                 self.exchange_all(&led).await?;
                 self.stagger.has_led.set(true);
-                return Ok(RoundEnd::Later);
+                return Ok(PassEnd::Later);
             }
             Extent::All => self.exchange_all(&self.pair.shared).await,
         };
         // Always release the peer. If this message is lost, the peer times out.
         let _ = self.ask(Compare::Done).await;
         match exchanged {
-            Ok(()) => Ok(RoundEnd::Repaired(self.pair.moved.get() - moved_before)),
-            Err(Halt::Busy | Halt::NotBuilt) => Ok(RoundEnd::Later),
+            Ok(()) => Ok(PassEnd::Repaired(self.pair.moved.get() - moved_before)),
+            Err(Halt::Busy | Halt::NotBuilt) => Ok(PassEnd::Later),
             Err(halt) => Err(halt),
         }
     }
@@ -87,8 +87,8 @@ impl AntiEntropyRound<'_> {
         })
     }
 
-    /// Reports to the lag tracker of `datacenter` that the peer has everything that this server had when the round
-    /// `began`. Does nothing if the round skipped a record.
+    /// Reports to the lag tracker of `datacenter` that the peer has everything that this server had when the pass
+    /// `began`. Does nothing if the pass skipped a record.
     pub(super) fn note_compared(&self, datacenter: &str, began: Instant) {
         let peers = &self.owners.peers;
         let there = peers.others().filter(|&other| !peers.ring.is_far(other, self.server));

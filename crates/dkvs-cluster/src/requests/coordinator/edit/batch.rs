@@ -1,5 +1,5 @@
-//! Queues edits by key. A *round* is a batch of edits that share one read and one write. Each queue has one round in
-//! flight, and the edits that arrive meanwhile form the next.
+//! Queues edits by key. The edits of a *batch* share one read and one write. Each queue has one batch in flight,
+//! and the edits that arrive meanwhile form the next.
 
 use std::cell::RefCell;
 use std::hash::{Hash, Hasher};
@@ -22,9 +22,9 @@ use crate::requests::coordinator::timer::Times;
 /// The edits that wait, by key. The queues have no limit of their own: the admission of requests bounds them.
 #[derive(Default)]
 pub(in crate::requests::coordinator) struct EditQueues {
-    /// A key is busy while it is ready, or has a round under way.
+    /// A key is busy while it is ready, or has a batch under way.
     waiting: RefCell<KeyQueue<QueueName, WaitingEdit>>,
-    /// The queues whose next round begins at the end of this tick.
+    /// The queues whose next batch begins at the end of this tick.
     ready: RefCell<Vec<QueueName>>,
 }
 
@@ -49,21 +49,21 @@ pub(super) struct WaitingEdit {
 }
 
 /// Edits that share a read and a write. There is at least one.
-pub(super) struct EditRound {
+pub(super) struct EditBatch {
     pub(super) name: QueueName,
     pub(super) edits: Vec<WaitingEdit>,
-    /// When the round was formed. Its read begins after this time.
+    /// When the batch was formed. Its read begins after this time.
     pub(super) began: Instant,
-    /// The share of the budget `edit_bytes` that a round on a long record holds until its edits are answered.
+    /// The share of the budget `edit_bytes` that a batch on a long record holds until its edits are answered.
     pub(super) permit: Option<Permit>,
 }
 
-/// A round, and the owners of its key.
-pub(super) struct PlannedRound {
-    pub(super) round: EditRound,
+/// A batch, and the owners of its key.
+pub(super) struct PlannedBatch {
+    pub(super) batch: EditBatch,
     pub(super) quorums: Quorums,
     pub(super) slots: Slots,
-    /// Keeps tombstone GC away from what the round reads.
+    /// Keeps tombstone GC away from what the batch reads.
     pub(super) in_use: UnderWay,
 }
 
@@ -77,30 +77,30 @@ impl EditQueues {
         self.make_ready(name)
     }
 
-    /// Begins a round in each queue that is ready.
-    pub(super) fn take_ready(&self) -> Vec<EditRound> {
+    /// Begins a batch in each queue that is ready.
+    pub(super) fn take_ready(&self) -> Vec<EditBatch> {
         let mut waiting = self.waiting.borrow_mut();
-        let round = |name| {
+        let batch = |name| {
             let mut commands = 0;
             let fits = |edit: &WaitingEdit| {
                 commands += edit.commands.len();
                 commands <= COMMANDS_MAX
             };
             let edits = waiting.take(&name, fits);
-            EditRound { name, edits, began: Instant::now(), permit: None }
+            EditBatch { name, edits, began: Instant::now(), permit: None }
         };
-        self.ready.take().into_iter().map(round).collect()
+        self.ready.take().into_iter().map(batch).collect()
     }
 
-    /// Ends a queue's round. Returns whether the caller must schedule a call of [`EditQueues::take_ready`].
-    pub(super) fn end_round(&self, name: QueueName) -> bool {
+    /// Ends a queue's batch. Returns whether the caller must schedule a call of [`EditQueues::take_ready`].
+    pub(super) fn end_batch(&self, name: QueueName) -> bool {
         if self.waiting.borrow_mut().try_release(&name) {
             return false;
         }
         self.make_ready(name)
     }
 
-    /// Marks a queue as ready. Returns whether it is the first in this tick, because one task begins the rounds of all
+    /// Marks a queue as ready. Returns whether it is the first in this tick, because one task begins the batches of all
     /// ready queues.
     fn make_ready(&self, name: QueueName) -> bool {
         let mut ready = self.ready.borrow_mut();
@@ -109,15 +109,15 @@ impl EditQueues {
     }
 }
 
-impl EditRound {
-    /// The bytes of data that the round's commands carry.
+impl EditBatch {
+    /// The bytes of data that the batch's commands carry.
     pub(super) fn carried_len(&self) -> usize {
         self.edits.iter().flat_map(|edit| &edit.commands).map(Command::carried_len).sum()
     }
 
-    /// The edit with the latest deadline. The whole round uses its timeout and lease.
+    /// The edit with the latest deadline. The whole batch uses its timeout and lease.
     pub(super) fn most_patient(&self) -> &WaitingEdit {
-        self.edits.iter().max_by_key(|edit| edit.times.deadline.regular).expect("a round has an edit")
+        self.edits.iter().max_by_key(|edit| edit.times.deadline.regular).expect("a batch has an edit")
     }
 }
 
