@@ -13,6 +13,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use dkvs_core::text;
@@ -300,17 +301,9 @@ fn parse_secret(text: &str) -> Result<Secret, LineProblem> {
 
 /// Returns the file's mode if users other than its owner have access. A file owned by root may be group-readable,
 /// because systemd passes credentials to a service that way.
-#[cfg(unix)]
 fn exposed(file: &File) -> io::Result<Option<u32>> {
-    use std::os::unix::fs::MetadataExt;
-
     let metadata = file.metadata()?;
     let mode = metadata.mode() & 0o777;
     let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
     if metadata.is_file() && mode & forbidden != 0 { Ok(Some(mode)) } else { Ok(None) }
-}
-
-#[cfg(not(unix))]
-fn exposed(_: &File) -> io::Result<Option<u32>> {
-    Ok(None)
 }

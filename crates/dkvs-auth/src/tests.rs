@@ -165,7 +165,6 @@ fn a_wrong_file_is_refused_with_its_line_and_the_remedy() {
     assert!(error(&good[..good.len() - 4]).contains("line 1: the secret is incomplete"));
 }
 
-#[cfg(unix)]
 #[test]
 fn a_file_that_others_can_read_is_refused() {
     use std::fs::{Permissions, set_permissions, write};

@@ -15,7 +15,7 @@
 //!
 //! Each kind of value has a file with its own enum of commands, which parses, classifies and runs them. A large
 //! collection takes three layers: `tree/` is a B-tree of pages, `collections/` keeps hashes, lists, sets and streams in
-//! it, and `transaction/` runs commands on those and commits their pages. [`pages`] has the public names of all three.
+//! it, and `transaction/` runs commands on those and commits their pages.
 
 mod command;
 mod slot;
@@ -36,8 +36,6 @@ mod merging;
 
 pub mod transaction;
 pub mod tree;
-
-pub mod pages;
 
 mod double;
 mod error;

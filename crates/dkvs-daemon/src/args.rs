@@ -593,7 +593,6 @@ mod tests {
         assert_eq!(overridden(&arguments.split(' ').collect::<Vec<_>>()), expected);
     }
 
-    #[cfg(unix)]
     #[test]
     fn keys_and_values_may_be_any_bytes() {
         use std::os::unix::ffi::OsStringExt;

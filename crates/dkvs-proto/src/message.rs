@@ -37,7 +37,8 @@ use crate::frame::Kind;
 use crate::wire;
 
 /// A request to a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
 pub enum Request {
     /// A client's operation on a key.
     Client(ClientRequest),
@@ -48,7 +49,8 @@ pub enum Request {
 }
 
 /// A server's answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
 pub enum Answer {
     /// The answer to a [`Request::Client`].
     Client(ClientAnswer),
@@ -69,30 +71,18 @@ impl Request {
 
     /// Appends the encoded body if it has at most `len_max` bytes. Returns whether it did.
     pub fn encode_within(&self, into: &mut Vec<u8>, len_max: usize) -> bool {
-        match self {
-            Self::Client(request) => codec::encode_within(request, into, len_max),
-            Self::Replica(request) => codec::encode_within(request, into, len_max),
-            Self::Admin(request) => codec::encode_within(request, into, len_max),
-        }
+        codec::encode_within(self, into, len_max)
     }
 
     /// Appends the byte range `part` of the encoded body.
     pub fn encode_part(&self, part: std::ops::Range<usize>, into: &mut Vec<u8>) {
-        match self {
-            Self::Client(request) => codec::encode_part(request, part, into),
-            Self::Replica(request) => codec::encode_part(request, part, into),
-            Self::Admin(request) => codec::encode_part(request, part, into),
-        }
+        codec::encode_part(self, part, into)
     }
 
     /// The length of the encoded body, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        match self {
-            Self::Client(request) => codec::encoded_len(request),
-            Self::Replica(request) => codec::encoded_len(request),
-            Self::Admin(request) => codec::encoded_len(request),
-        }
+        codec::encoded_len(self)
     }
 
     /// The kind of the frame that the request travels in.
@@ -258,21 +248,13 @@ impl Answer {
 
     /// Appends the encoded body if it has at most `len_max` bytes. Returns whether it did.
     pub fn encode_within(&self, into: &mut Vec<u8>, len_max: usize) -> bool {
-        match self {
-            Self::Client(answer) => codec::encode_within(answer, into, len_max),
-            Self::Replica(answer) => codec::encode_within(answer, into, len_max),
-            Self::Admin(answer) => codec::encode_within(answer, into, len_max),
-        }
+        codec::encode_within(self, into, len_max)
     }
 
     /// The length of the encoded body, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        match self {
-            Self::Client(answer) => codec::encoded_len(answer),
-            Self::Replica(answer) => codec::encoded_len(answer),
-            Self::Admin(answer) => codec::encoded_len(answer),
-        }
+        codec::encoded_len(self)
     }
 
     /// Reads a body of the given kind; `None` when the kind is not an answer's.

@@ -31,7 +31,9 @@ const PLAIN_LAYOUT: u8 = 1;
 const PARTS_LAYOUT: u8 = 2;
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_EXPIRES: u8 = 2;
-const CRC_LEN: usize = 4;
+
+/// The bytes of a checksum: a CRC-32, big-endian, which follows the bytes that it protects.
+pub const CRC_LEN: usize = 4;
 pub(crate) const DOT_LEN: usize = 20;
 
 /// Why a record could not be decoded. On disk this means corruption, to be repaired from another replica.
@@ -180,13 +182,16 @@ pub fn decode_trusted(bytes: &Bytes) -> Result<Record, RecordError> {
 }
 
 /// Appends the checksum of the bytes from `start` on.
-pub(crate) fn seal(bytes: &mut Vec<u8>, start: usize) {
+pub fn seal(bytes: &mut Vec<u8>, start: usize) {
     let crc = crc32fast::hash(&bytes[start..]);
     bytes.extend_from_slice(&crc.to_be_bytes());
 }
 
 /// Verifies the checksum at the end of `bytes`, and returns the bytes before it.
-pub(crate) fn checked(bytes: &[u8]) -> Result<&[u8], RecordError> {
+///
+/// # Errors
+/// When the checksum is missing or wrong.
+pub fn checked(bytes: &[u8]) -> Result<&[u8], RecordError> {
     let (bytes, crc) = bytes.split_last_chunk().ok_or(RecordError::Malformed)?;
     if *crc == crc32fast::hash(bytes).to_be_bytes() { Ok(bytes) } else { Err(RecordError::Checksum) }
 }

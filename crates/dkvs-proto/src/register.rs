@@ -22,14 +22,13 @@ use dkvs_core::register::{Ballot, Kind, Round, Value};
 
 use crate::page::Descriptor;
 use crate::read::Reader;
-use crate::record::{RecordError, checked, seal};
+use crate::record::{CRC_LEN, RecordError, checked, seal};
 
 const LAYOUT_VERSION: u8 = 1;
 const HAS_VALUE: u8 = 1;
 const EXPIRES: u8 = 2;
 const IS_CORRUPT: u8 = 4;
 const KIND_AT: usize = 2;
-const CRC_LEN: usize = 4;
 const HEAD_LEN: usize = 3 + 6 * 8 + CRC_LEN;
 const BODY_LEN_MIN: usize = 2 * 8 + 1 + CRC_LEN;
 const CHANGE_LEN_MIN: usize = 5 * 8 + 1;

@@ -64,7 +64,6 @@ pub mod raw {
     //! The encodings that `dkvs-migrate` needs to fill a store without a replica.
 
     pub use crate::disk::PARTITION_LEN;
-    pub use crate::disk::crc::{CRC_LEN, verified as crc_verified};
     pub use crate::disk::expiry::stage as stage_expiry;
     pub use crate::replica::corruption::list_key as repair_list_key;
     pub use crate::replica::merkle::saved::checkpoint_name;

@@ -338,7 +338,7 @@ impl Simulation {
     fn collection_takes(&self) -> Duration {
         let waits = 2 * self.shared.plan.timeout.max(Duration::from_secs(1));
         // A leader has one time slot in each cycle, and a few tombstones wait for as many slots as a cycle has.
-        let cycle = dkvs_core::membership::neighbors::intervals_per_cycle(self.shared.servers.len() - 1);
+        let cycle = dkvs_core::membership::neighbors::intervals_per_lap(self.shared.servers.len() - 1);
         self.shared
             .plan
             .reap_interval

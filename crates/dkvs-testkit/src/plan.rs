@@ -35,11 +35,11 @@ pub struct Plan {
     /// A coordinator answers its client once it has a quorum, but keeps the request in memory until the remaining
     /// owners have answered. This limits the bytes of such requests.
     pub background_bytes_max: usize,
-    /// The time between rounds of anti-entropy, which the settings call *repair*. `None` turns it off.
+    /// The time between passes of anti-entropy, which the settings call *repair*. `None` turns it off.
     pub repair_interval: Option<Duration>,
     /// The most bytes of records that anti-entropy moves in a second; 0 for no limit.
     pub repair_bytes_per_s_max: u64,
-    /// The time between rounds of tombstone GC, which the settings call *reaping*. `None` turns it off.
+    /// The time between cycles of tombstone GC, which the settings call *reaping*. `None` turns it off.
     pub reap_interval: Option<Duration>,
     /// The longest time that servers let a request take. Tombstones stay for longer, so that no request in flight can
     /// bring a deleted value back.

@@ -2,7 +2,8 @@
 
 use dkvs::Register;
 use dkvs::register::Collection;
-use dkvs_commands::pages::{Miss, PageLimits};
+use dkvs_commands::transaction::Miss;
+use dkvs_commands::tree::PageLimits;
 use dkvs_driver::register::{PageMemory, PageReader};
 use dkvs_proto::page::{Descriptor, Page};
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs::register::Collection;
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::Command;
-use dkvs_commands::pages::PageLimits;
+use dkvs_commands::tree::PageLimits;
 use dkvs_metrics::{Source, Value};
 use dkvs_proto::page::Page;
 use dkvs_storage::Keyspace;

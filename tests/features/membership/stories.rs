@@ -346,7 +346,7 @@ fn a_server_confirms_a_deletion_only_when_it_survives_a_power_cut() {
                 async || stage.disk('B').after_power_cut().await.entries(Keyspace::Tombstones).len();
             assert_eq!(on_disk().await, 0);
             stage
-                .ask('B', &ring, Ask::Reap { round: 1, step: ForgetStep::Confirm, keys: Vec::new() })
+                .ask('B', &ring, Ask::Reap { cycle: 1, step: ForgetStep::Confirm, keys: Vec::new() })
                 .await
                 .unwrap();
             assert_eq!(on_disk().await, 1);

@@ -346,7 +346,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::MergeHint { key: key.into(), record: record.into(), owner, durability, cause },
         Ask::FetchHints { key: key.into() },
         Ask::Repair(Compare::Done),
-        Ask::Reap { round: 1, step: ForgetStep::Watch, keys: Vec::new() },
+        Ask::Reap { cycle: 1, step: ForgetStep::Watch, keys: Vec::new() },
         Ask::FetchMany(vec![key.into()]),
         Ask::Digests(vec![key.into()]),
         Ask::View { epoch: 0, name: "127.0.0.1:1".into() },

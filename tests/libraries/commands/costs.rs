@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use dkvs_commands::pages::{PageLimits, PageMap, PageSource, Runner, flatten, paginate};
+use dkvs_commands::transaction::{Runner, flatten, paginate};
+use dkvs_commands::tree::{PageLimits, PageMap, PageSource};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds, total_len};

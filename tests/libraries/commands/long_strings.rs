@@ -1,7 +1,7 @@
 //! Strings with pages answer as flat ones do, and commands on them cost what they touch.
 
 use bytes::Bytes;
-use dkvs_commands::pages::PageLimits;
+use dkvs_commands::tree::PageLimits;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::{Kind, SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_proto::page::Descriptor;

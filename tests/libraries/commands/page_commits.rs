@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::PageLimits;
 use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
+use dkvs_commands::tree::PageLimits;
 use dkvs_commands::{Collection, Command, CommandError, Reply, Slot};
 use dkvs_proto::page::Descriptor;
 

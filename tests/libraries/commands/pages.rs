@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dkvs_commands::pages::{PageLimits, PageMap, Runner, flatten, paginate};
 use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
+use dkvs_commands::transaction::{Runner, flatten, paginate};
+use dkvs_commands::tree::{PageLimits, PageMap};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageIds, reachable, total_len};

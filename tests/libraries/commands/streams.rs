@@ -2,7 +2,8 @@
 
 use std::cell::Cell;
 
-use dkvs_commands::pages::{PageMap, PageSource, Runner};
+use dkvs_commands::transaction::Runner;
+use dkvs_commands::tree::{PageMap, PageSource};
 use dkvs_commands::{Item, Reply, Slot, StreamError};
 use dkvs_proto::page::{Page, PageId, PageIds};
 

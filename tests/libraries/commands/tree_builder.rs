@@ -1,6 +1,7 @@
 //! A tree that is built in batches holds the same collection as one that is built at once.
 
-use dkvs_commands::pages::{PageMap, flatten, paginate};
+use dkvs_commands::transaction::{flatten, paginate};
+use dkvs_commands::tree::PageMap;
 use dkvs_commands::tree::TreeBuilder;
 use dkvs_commands::{Collection, Element, EntryOrder};
 use dkvs_core::register::{Kind, Value};

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dkvs_core::membership::view::{DiskId, Layout, View, Wish};
-use dkvs_core::quorum::scope::Quorums;
+use dkvs_core::quorum::scope::{Numbers, Quorums, Scoped};
 use dkvs_core::quorum::slots::{Needed, Slots};
-use dkvs_core::quorum::{Answer, Progress};
+use dkvs_core::quorum::{Answer, Progress, QuorumError};
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::placement::{other_holders, quorums, shared_partitions};
+use dkvs_core::ring::placement::{other_holders, shared_partitions};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::{self, ServerIndex, ServerList, ServerName};
 use proptest::prelude::*;
@@ -88,13 +88,28 @@ fn epoch_0_places_keys_as_its_list_of_servers_does() {
     assert_ne!(Ring::of(&later).expect("a ring").id(), Ring::new(list).id());
 }
 
+fn quorums(
+    ring: &Ring,
+    n: Option<usize>,
+    r: Option<usize>,
+    w: Option<usize>,
+) -> Result<Quorums, QuorumError> {
+    Quorums::of(ring, Scoped::default(), Numbers { n, r, w }, None)
+}
+
 #[test]
 fn missing_numbers_are_those_of_each_layout_and_large_ones_are_cut() {
     let growing = View::first(layout(1, "A")).changed(layout(3, "ABCD"), &names(""), disks("ABCD"));
     let ring = Ring::of(&growing.expect("a possible change")).expect("a ring");
     let numbers = |n, r, w| {
         let quorums = quorums(&ring, n, r, w).map_err(|error| error.to_string())?;
-        Ok::<_, String>(quorums.iter().map(|quorum| (quorum.n(), quorum.r(), quorum.w())).collect::<Vec<_>>())
+        Ok::<_, String>(
+            quorums
+                .counts()
+                .iter()
+                .map(|it| (it.quorum.n(), it.quorum.r(), it.quorum.w()))
+                .collect::<Vec<_>>(),
+        )
     };
     assert_eq!(numbers(None, None, None), Ok(vec![(1, 1, 1), (3, 2, 2)]));
     assert_eq!(numbers(Some(4), Some(1), Some(4)), Ok(vec![(1, 1, 1), (4, 1, 4)]));
@@ -111,7 +126,6 @@ fn are_enough(
     numbers: (usize, usize),
 ) -> bool {
     let quorums = quorums(ring, Some(3), Some(numbers.0), Some(numbers.1)).expect("possible numbers");
-    let quorums = Quorums::of_layouts(ring, &quorums);
     let needed = Needed::in_counts(&quorums, |quorum| if r { quorum.r() } else { quorum.w() });
     let slots = Slots::of(ring, at, &quorums, None);
     let answer = |owner| if answered.contains(&owner) { Answer::Ok } else { Answer::Failed(()) };
@@ -171,7 +185,7 @@ fn a_server_that_lost_its_disk_counts_only_in_the_new_layout() {
 fn owners_of_both_layouts_share_partitions_and_only_those_of_both_stand_in() {
     let ring = Ring::of(&change("ABCDE", "ABCDF", "")).expect("a ring");
     let [leaves, comes] = [4, 5].map(ServerIndex::new);
-    let quorums = Quorums::of_layouts(&ring, &quorums(&ring, None, None, None).expect("defaults"));
+    let quorums = quorums(&ring, None, None, None).expect("defaults");
     for at in Partition::all().step_by(31) {
         let owners = ring.all_owners(at);
         let mut slots = Slots::of(&ring, at, &quorums, Some(ServerIndex::new(0)));

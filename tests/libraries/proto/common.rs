@@ -282,7 +282,7 @@ fn reap() -> impl Strategy<Value = Ask> {
         ForgetStep::Forget,
     ]);
     let keys = vec((bytes(), hash()).prop_map(|(key, hash)| ReapKey { key, hash }), 0..5);
-    (any::<u64>(), step, keys).prop_map(|(round, step, keys)| Ask::Reap { round, step, keys })
+    (any::<u64>(), step, keys).prop_map(|(cycle, step, keys)| Ask::Reap { cycle, step, keys })
 }
 
 fn layout() -> impl Strategy<Value = LayoutReport> {

@@ -411,7 +411,7 @@ fn messages() -> Vec<Golden> {
         replica_request(
             "replica_request/reap",
             Ask::Reap {
-                round: 65_536,
+                cycle: 65_536,
                 step: ForgetStep::Confirm,
                 keys: vec![ReapKey { key: text("key"), hash: HASH }],
             },

@@ -73,7 +73,7 @@ pub(crate) struct Dispatcher {
     pub(crate) watches: Rc<Watches>,
     pub(crate) anti_entropy: PerKind<Rc<AntiEntropy>>,
     pub(crate) membership: Rc<Membership>,
-    pub(crate) status: Rc<Status>,
+    pub(crate) status: Status,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -280,7 +280,7 @@ impl Dispatcher {
             Ask::FetchMany(keys) => self.fetch_many(keys, reply),
             Ask::FetchHints { key } => self.fetch_hints(key, reply),
             Ask::Repair(compare) => self.compare_quorum_keys(from, compare, reply),
-            Ask::Reap { round: cycle, step, keys } => self.gc_phase(from, cycle, step, keys, lease, reply),
+            Ask::Reap { cycle, step, keys } => self.gc_phase(from, cycle, step, keys, lease, reply),
 
             // Registers.
             Ask::Register(ask) => self.register(from, ask, reply),

@@ -36,8 +36,9 @@ use dkvs_proto::message::replica::Ask;
 use dkvs_storage::StoreError;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::observation::status::Status;
-use crate::requests::register::Largest;
+use crate::config::ServerConfig;
+use crate::requests::register::{Largest, Registers};
+use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::exclusion::Exclusion;
 use crate::shared::owners::Owners;
 use crate::shared::peers::Peers;
@@ -89,6 +90,14 @@ impl Published {
     }
 }
 
+pub(crate) struct Monitor {
+    pub(crate) owners: Rc<Owners>,
+    pub(crate) config: Rc<ServerConfig>,
+    pub(crate) registers: Rc<Registers>,
+    pub(crate) published: Arc<Published>,
+    pub(crate) cluster_clock: Arc<ClusterClock>,
+}
+
 #[derive(Default)]
 struct Facts<'a> {
     /// Why this server refuses all work, if it does.
@@ -121,40 +130,40 @@ struct Facts<'a> {
     exposure: Option<Exposure>,
 }
 
-/// Keeps the state current until dropped. `status` returns that of the current ring.
-pub(crate) async fn watch(status: impl Fn() -> Rc<Status>) {
+/// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
+pub(crate) async fn watch(monitor: impl Fn() -> Rc<Monitor>) {
     let ticks = async {
         loop {
-            status().check_health();
+            monitor().check();
             sleep(TICK).await;
         }
     };
     let probes = async {
-        let ping_interval = status().config.ping_interval;
+        let ping_interval = monitor().config.ping_interval;
         let mut due = Instant::now() + ping_interval;
         for pass in 0.. {
             while Instant::now() < due {
                 sleep_until(due.min(Instant::now() + TICK)).await;
-                status().probe_tcp(None).await;
+                monitor().probe_tcp(None).await;
             }
-            status().probe_tcp(Some(pass)).await;
+            monitor().probe_tcp(Some(pass)).await;
             due = Instant::now() + ping_interval * PROBE_PINGS;
         }
     };
     let long_steps = async {
         loop {
             sleep(TICK).await;
-            status().ask_for_long_steps().await;
+            monitor().ask_for_long_steps().await;
         }
     };
     tokio::join!(biased; ticks, probes, long_steps);
 }
 
-impl Status {
+impl Monitor {
     /// Computes the state, publishes it, and logs a change.
-    pub(crate) fn check_health(&self) -> Health {
+    pub(crate) fn check(&self) -> Health {
         let Owners { peers, replica, .. } = &*self.owners;
-        let blocked = self.metrics.health.lock().tcp_blocked.clone();
+        let blocked = self.published.lock().tcp_blocked.clone();
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
         // A joining server briefly knows no cluster after it starts. That is not a fault.
         let is_joining = self.config.is_joining && !peers.over.is_cancelled() && peers.ring.epoch() == 0;
@@ -171,19 +180,19 @@ impl Status {
             tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
             certificate_expires: (self.config.certificate_expires)(),
             now: (self.config.wall_clock)(),
-            clock_error_ms: self.metrics.clock.time().error_ms,
+            clock_error_ms: self.cluster_clock.time().error_ms,
             has_lost_votes: replica.voting() == Voting::No,
             is_unrepaired: replica.check_up_to_date().is_err(),
             overdue_witnesses: overdue_witnesses.iter().collect(),
-            long_step: self.metrics.health.lock().long_step.clone(),
+            long_step: self.published.lock().long_step.clone(),
             exposure: peers.exposure,
             is_behind: self.registers.is_behind(),
-            largest: self.metrics.registers.largest(),
+            largest: self.registers.metrics.largest(),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
         };
         let health = facts.judge();
         let before = {
-            let mut findings = self.metrics.health.lock();
+            let mut findings = self.published.lock();
             findings.certificate_expires = facts.certificate_expires;
             findings.lags = self.owners.lag();
             findings.is_unsure = self.registers.is_unsure() || facts.is_filling || facts.is_behind;
@@ -200,7 +209,7 @@ impl Status {
         let answer = timeout(TICK, front_end(FrontEndAsk::LongSteps)).await;
         let steps = if let Ok(Some(FrontEndAnswer::LongSteps(steps))) = answer { steps } else { Vec::new() };
         let overdue = steps.into_iter().filter(LongStepReport::is_overdue);
-        self.metrics.health.lock().long_step = overdue.max_by_key(|step| step.age_ms);
+        self.published.lock().long_step = overdue.max_by_key(|step| step.age_ms);
     }
 
     /// Probes the peers that failed to connect or seem blocked, plus those that a periodic `pass` selects. Probes run
@@ -210,7 +219,7 @@ impl Status {
         let visited = pass.and_then(|pass| peers.successors().nth(pass % peers.ring.servers().len()));
         let is_due = |&server: &_| {
             peers.work(server).has_failed_to_connect.take()
-                || self.metrics.health.is_tcp_blocked(peers.name(server))
+                || self.published.is_tcp_blocked(peers.name(server))
                 || pass.is_some() && peers.is_neighbor(server)
                 || Some(server) == visited
         };
@@ -221,7 +230,7 @@ impl Status {
             }
             let is_blocked = is_tcp_blocked(peers, server).await;
             let name = peers.name(server);
-            let blocked = &mut self.metrics.health.lock().tcp_blocked;
+            let blocked = &mut self.published.lock().tcp_blocked;
             blocked.retain(|other| other != name && peers.ring.servers().position(other).is_some());
             if is_blocked {
                 blocked.insert(name.clone());

@@ -117,7 +117,7 @@ impl Source for Metrics {
         metrics.extend([
             Metric::gauge(
                 "gc_watched_keys",
-                "Deleted keys in the present rounds of tombstone GC.",
+                "Deleted keys in the present cycles of tombstone GC.",
                 self.gc_watched.level("").now,
             ),
             Metric::gauge(

@@ -30,6 +30,7 @@ use crate::background::anti_entropy;
 use crate::config::ServerConfig;
 use crate::membership::Membership;
 use crate::observation::activity::Activity;
+use crate::observation::health::Monitor;
 use crate::observation::metrics::Metrics;
 use crate::requests::register::{Registers, check_name};
 use crate::shared::datacenters::stagger::ALL_AFTER;
@@ -39,6 +40,7 @@ use crate::shared::millis::ms;
 use crate::shared::owners::{Owners, store_refusal};
 
 pub(crate) struct Status {
+    pub(crate) monitor: Rc<Monitor>,
     pub(crate) owners: Rc<Owners>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
     pub(crate) membership: Rc<Membership>,
@@ -107,7 +109,7 @@ impl Status {
                 AdminAnswer::Register(self.explain_register(ring, &name).await?)
             }
             // An `Explain` without a key is the request for the server's health.
-            AdminRequest::Explain { key, .. } if key.is_empty() => AdminAnswer::Health(self.check_health()),
+            AdminRequest::Explain { key, .. } if key.is_empty() => AdminAnswer::Health(self.monitor.check()),
             AdminRequest::Explain { key, .. } => {
                 AdminAnswer::Key(self.explain(&key).await.map_err(ReplicaError::refusal)?)
             }
@@ -154,7 +156,7 @@ impl Status {
         let [found, _, waiting] = replica.damage();
         let counters = peers.endpoint.counters();
         let disk_free = replica.free_space();
-        let health = self.check_health();
+        let health = self.monitor.check();
         // `poisoned` tells older clients why writes are refused. A full disk has fields of its own.
         let is_poisoned = !health.state.takes_writes() && health.state != HealthState::DiskFull;
         StatusReport {
@@ -194,7 +196,7 @@ impl Status {
         let entries = totals.keys + totals.tombstones;
         let compared = anti_entropy::takes_at_most(
             &self.anti_entropy,
-            self.owners.peers.intervals_per_cycle(),
+            self.owners.peers.intervals_per_lap(),
             entries,
             totals.bytes,
         )?;

@@ -153,7 +153,8 @@ impl Server {
         let revocations =
             spawn_local(revocations::run(membership, hold, knows_revoked.clone().drop_guard()).boxed_local());
         let health_monitor = spawn_local(
-            crate::observation::health::watch(move || current.dispatcher().status.clone()).boxed_local(),
+            crate::observation::health::watch(move || current.dispatcher().status.monitor.clone())
+                .boxed_local(),
         );
         let tasks = LifelongTasks {
             group_commit,

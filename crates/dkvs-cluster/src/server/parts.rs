@@ -30,6 +30,7 @@ use crate::membership::Membership;
 use crate::membership::rollback_detection;
 use crate::membership::rollback_detection::disk_check::DiskCheck;
 use crate::observation::activity::Activity;
+use crate::observation::health::Monitor;
 use crate::observation::metrics::Metrics;
 use crate::observation::status::Status;
 use crate::requests::coordinator::Coordinator;
@@ -145,7 +146,15 @@ impl ServerParts {
             coordinator.tasks.clone(),
             coordinator.stopping.clone(),
         ));
-        let status = Rc::new(Status {
+        let monitor = Rc::new(Monitor {
+            owners: owners.clone(),
+            config: config.clone(),
+            registers: registers.clone(),
+            published: metrics.health.clone(),
+            cluster_clock: metrics.clock.clone(),
+        });
+        let status = Status {
+            monitor,
             registers: registers.clone(),
             owners: owners.clone(),
             anti_entropy: anti_entropy[RecordKind::QuorumKey].clone(),
@@ -155,7 +164,7 @@ impl ServerParts {
             start: *start,
             metrics: metrics.clone(),
             activity: Activity::new(metrics.busy_keys.clone()),
-        });
+        };
         let coordinator = Rc::new(coordinator);
         let metrics = metrics.clone();
         let watches = Watches::new(owners.clone(), registers.clone(), metrics.watches.clone());

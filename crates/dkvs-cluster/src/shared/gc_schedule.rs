@@ -2,7 +2,7 @@
 //! cluster.
 //!
 //! A cycle calls every server, however few keys it has. So in a large cluster each leader has one *time slot* in a
-//! round robin of GC intervals, and waits until it has several keys for each server. A few tombstones take little
+//! *lap* of GC intervals, and waits until it has several keys for each server. A few tombstones take little
 //! space, and can wait.
 //!
 //! ```text
@@ -29,7 +29,7 @@ pub(crate) const CALLS_AT_ONCE: usize = 32;
 /// One leader's schedule, for one kind of record.
 #[derive(Default)]
 pub(crate) struct GcSchedule {
-    /// The number of the next interval in the round robin.
+    /// The number of the next interval in its lap.
     interval: u32,
     /// The number of time slots that must pass before a cycle with few keys is allowed. The first cycle need not wait.
     slots_to_wait: u32,
@@ -39,7 +39,7 @@ impl GcSchedule {
     /// Advances the schedule; call it once per interval. Returns whether this interval is this server's time slot.
     pub(crate) fn next_interval(&mut self, peers: &Peers) -> bool {
         let has_time_slot = peers.has_time_slot(self.interval);
-        self.interval = (self.interval + 1) % peers.intervals_per_cycle();
+        self.interval = (self.interval + 1) % peers.intervals_per_lap();
         self.slots_to_wait = self.slots_to_wait.saturating_sub(has_time_slot.into());
         has_time_slot
     }
@@ -51,7 +51,7 @@ impl GcSchedule {
 
     /// Notes a cycle that all servers have answered. A failed one is tried again in the next time slot.
     pub(crate) fn note_cycle(&mut self, peers: &Peers) {
-        self.slots_to_wait = peers.intervals_per_cycle();
+        self.slots_to_wait = peers.intervals_per_lap();
     }
 }
 

@@ -26,7 +26,7 @@ pub fn are_neighbors(one: usize, other: usize, servers: usize) -> bool {
 /// The number of intervals in one *cycle* of the round robin over `peers`, which visits about [`NEIGHBORS_MAX`] of them
 /// in each interval. The result is at least 1.
 #[must_use]
-pub fn intervals_per_cycle(peers: usize) -> u32 {
+pub fn intervals_per_lap(peers: usize) -> u32 {
     u32::try_from(peers / NEIGHBORS_MAX).unwrap_or(u32::MAX).max(1)
 }
 

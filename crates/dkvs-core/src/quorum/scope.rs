@@ -133,14 +133,6 @@ impl Count {
 }
 
 impl Quorums {
-    /// One quorum for each layout of a ring without datacenters.
-    #[must_use]
-    pub fn of_layouts(ring: &Ring, quorums: &[Quorum]) -> Self {
-        let count = |(layout, &quorum)| Count { layout, datacenter: None, quorum };
-        let counts = quorums.iter().take(ring.layouts().len()).enumerate().map(count).collect();
-        Self { counts, extra: crate::ring::placement::copies_asked(ring, quorums) }
-    }
-
     /// The quorums of a request in a scope. A number that is too large for some of its counts is capped there.
     ///
     /// The cluster's `defaults` apply to each count that has the same N. In other counts, and in the scope `global`, R
@@ -154,14 +146,14 @@ impl Quorums {
         asked: Numbers,
         defaults: Option<Quorum>,
     ) -> Result<Self, QuorumError> {
-        let is_global = scoped.scope == Scope::Global;
+        let is_global = scoped.scope == Scope::Global && ring.has_datacenters();
         if is_global && asked.n.is_some() {
             return Err(QuorumError::GlobalCopies);
         }
         let groups = || groups_in_scope(ring, scoped);
         let servers = groups().map(|group| group.servers).max().unwrap_or(0);
         let n = asked.n.unwrap_or_else(|| groups().map(|group| group.copies).max().unwrap_or(0));
-        if n > servers {
+        if n > servers && ring.has_datacenters() {
             return Err(QuorumError::MoreThanDatacenter { n, servers });
         }
         Quorum::with_defaults(servers, Some(n), asked.r, asked.w)?;

@@ -1,4 +1,4 @@
-//! Queries on the ring: which servers share keys, and which quorums a request needs.
+//! Queries on the ring: which servers share keys.
 //!
 //! The ring maps a partition to its owners. Anti-entropy needs the reverse: the partitions shared with each peer.
 //!
@@ -17,40 +17,9 @@
 use std::collections::BTreeSet;
 
 use crate::merkle::PartitionSet;
-use crate::quorum::{Quorum, QuorumError};
 use crate::ring::position::Partition;
 use crate::ring::servers::ServerIndex;
 use crate::ring::{Placed, Ring};
-
-/// The quorums of a request, one per layout in force. Missing numbers get the layout's defaults. A number too large for
-/// the smaller of two layouts is capped there.
-///
-/// # Errors
-/// When the numbers fit no layout.
-pub fn quorums(
-    ring: &Ring,
-    n: Option<usize>,
-    r: Option<usize>,
-    w: Option<usize>,
-) -> Result<Vec<Quorum>, QuorumError> {
-    let layouts = ring.layouts();
-    let largest = |number: fn(&Placed) -> usize| layouts.iter().map(number).max().unwrap_or(0);
-    let copies = n.unwrap_or(largest(Placed::copies));
-    Quorum::with_defaults(largest(Placed::servers), Some(copies), r, w)?;
-    let quorum = |layout: &Placed| {
-        let n = n.map_or(layout.copies(), |n| n.min(layout.servers()));
-        let at_most = |number: Option<usize>| number.map(|number| number.min(n));
-        Quorum::with_defaults(layout.servers(), Some(n), at_most(r), at_most(w))
-    };
-    layouts.iter().map(quorum).collect()
-}
-
-/// The N of a request with these quorums if it exceeds a layout's N; otherwise 0.
-#[must_use]
-pub(crate) fn copies_asked(ring: &Ring, quorums: &[Quorum]) -> u16 {
-    let more = ring.layouts().iter().zip(quorums).filter(|(layout, quorum)| quorum.n() > layout.copies());
-    more.map(|(_, quorum)| u16::try_from(quorum.n()).unwrap_or(u16::MAX)).max().unwrap_or(0)
-}
 
 /// The smallest N at which `me` holds the key in each layout; 0 if `me` is an owner anyway. A hint does not record the
 /// N of its put, so the receiver infers it.

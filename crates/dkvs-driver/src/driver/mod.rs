@@ -28,6 +28,7 @@ use futures::future::{Either, ready};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use crate::absence::Absences;
 use crate::driver::config::{ClientConfig, TIMEOUT_DEFAULT};
@@ -39,7 +40,6 @@ use crate::read::cache::{ReadCache, ReadCacheConfig};
 use crate::read::hedge_budget::HedgeBudget;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
-use crate::routing::progress::ProgressLimits;
 use crate::routing::snapshot::{Chosen, RingFetch, Snapshot};
 use crate::routing::window::Window;
 use crate::watch::shared::Watching;
@@ -69,6 +69,12 @@ impl std::fmt::Debug for Driver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Driver of {:?}", self.ring())
     }
+}
+
+/// The limits of a client that [waits for progress](crate::routing::progress).
+pub(crate) struct ProgressLimits {
+    pub(crate) operation_max: Duration,
+    pub(crate) started_by: Instant,
 }
 
 /// The state that all clones share.

@@ -245,7 +245,7 @@ impl Driver {
             let quorum = Quorum::new(acceptors.copies, acceptors.needed(), acceptors.needed())?;
             return Ok(vec![Count { layout: 0, datacenter: None, quorum }]);
         }
-        let quorums = snapshot.read_quorums(self.chosen(None, None, None))?;
+        let quorums = snapshot.quorums(self.chosen(None, None, None))?;
         Ok(quorums.counts().iter().copied().filter(|count| count.layout == 0).collect())
     }
 

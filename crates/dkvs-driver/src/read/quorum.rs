@@ -112,7 +112,7 @@ impl Driver {
             deadline: options.deadline,
             is_short_only: options.is_short_only,
         };
-        let quorums = snapshot.read_quorums(options.chosen);
+        let quorums = snapshot.quorums(options.chosen);
         let rules = QuorumRules {
             driver: self,
             snapshot,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use dkvs_net::Extension;
 use tokio::time::Instant;
 
-use crate::driver::Driver;
+use crate::driver::{Driver, ProgressLimits};
 use crate::error::QuorumKind;
 
 /// The pause before an overloaded server is asked again.
@@ -19,12 +19,6 @@ pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(50);
 
 /// Servers that started together with the client can vote on registers at most this long after the start.
 const START_MAX: Duration = Duration::from_secs(10);
-
-/// The limits of a client that waits for progress.
-pub(crate) struct ProgressLimits {
-    operation_max: Duration,
-    started_by: Instant,
-}
 
 impl Driver {
     /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to

@@ -1,4 +1,5 @@
-//! Which owners a request waits for and asks, on a ring with datacenters. [`dkvs_core::quorum::scope`] has the rules.
+//! Which owners a request waits for, and which it asks on a ring with datacenters. [`dkvs_core::quorum::scope`] has the
+//! rules.
 //!
 //! A request's *scope* names the datacenters in which it needs a quorum. The client's own datacenter is its *home*.
 
@@ -21,20 +22,21 @@ impl Snapshot {
 
     /// A request's quorums. Fails while the client has yet to [find its datacenter](super::home), which
     /// [`mod@super::follow`] then does.
-    pub(crate) fn scoped_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
+    pub fn quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
         if self.home.is_undecided(&self.ring) {
             return Err(Error::Usage("the client has not found its datacenter yet".into()));
         }
-        Ok(self.quorums(chosen)?)
+        Ok(self.quorums_so_far(chosen)?)
     }
 
-    fn quorums(&self, chosen @ Chosen { n, r, w, .. }: Chosen) -> Result<Quorums, QuorumError> {
+    /// Like [`Self::quorums`], but a client without a datacenter gets those of a substitute.
+    fn quorums_so_far(&self, chosen @ Chosen { n, r, w, .. }: Chosen) -> Result<Quorums, QuorumError> {
         Quorums::of(&self.ring, self.scoped(chosen), Numbers { n, r, w }, self.defaults)
     }
 
-    /// The quorum for the client's own datacenter in the latest layout.
-    pub(crate) fn quorum_at_home(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
-        let quorums = self.quorums(chosen)?;
+    /// A request's quorum in the latest layout and the client's own datacenter, with the cluster's defaults filled in.
+    pub fn quorum(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
+        let quorums = self.quorums_so_far(chosen)?;
         let home = self.scoped(chosen).home_in(&self.ring);
         let is_home = |count: &Count| count.datacenter == self.ring.layouts()[count.layout].serving(home);
         let best = quorums.counts().iter().max_by_key(|count| (count.layout, is_home(count)));
@@ -44,7 +46,7 @@ impl Snapshot {
     /// The owners in the request's scope, with those of both layouts first. Empty if N, R and W are impossible.
     pub(crate) fn owners_in_scope(&self, partition: Partition, chosen: Chosen) -> Vec<ServerIndex> {
         let owners = |quorums| Slots::of(&self.ring, partition, &quorums, None).owners().collect();
-        self.quorums(chosen).map(owners).unwrap_or_default()
+        self.quorums_so_far(chosen).map(owners).unwrap_or_default()
     }
 
     /// Sorts by distance. The client's own datacenter comes first, whatever was measured.

@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_core::membership::view::View;
+use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::{Count, Quorums, Scope, Scoped};
 use dkvs_core::quorum::slots::Slots;
-use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_core::ring::{Placed, Ring, RingId, placement};
+use dkvs_core::ring::{Ring, RingId};
 use dkvs_metrics::{Gauge, Level};
 use dkvs_net::{Addresses, STOP_NOTICE};
 use dkvs_proto::message::admin::{RingReport, ScopedDefaults};
@@ -203,52 +203,16 @@ impl Snapshot {
     /// A request's N in the latest layout.
     pub(crate) fn copies(&self, chosen: Chosen) -> usize {
         if self.ring.has_datacenters()
-            && let Ok(quorum) = self.quorum_at_home(chosen)
+            && let Ok(quorum) = self.quorum(chosen)
         {
             return quorum.n();
         }
         chosen.n.unwrap_or(self.ring.copies())
     }
 
-    /// A request's quorum in the latest layout, with the cluster's defaults filled in.
-    pub fn quorum(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
-        if self.ring.has_datacenters() {
-            return self.quorum_at_home(chosen);
-        }
-        let servers = self.ring.layouts().last().map_or(0, Placed::servers);
-        let n = self.copies(chosen);
-        let defaults = self.defaults_for(n);
-        let r = chosen.r.or(defaults.map(Quorum::r));
-        let w = chosen.w.or(defaults.map(Quorum::w));
-        Quorum::with_defaults(servers, Some(n), r, w)
-    }
-
     /// Whether the ring came from a file, and no server has reported the cluster's default quorum yet.
     pub(crate) fn lacks_defaults(&self) -> bool {
         self.defaults.is_none() && self.ring.epoch() == 0 && self.ring.servers().len() > 1
-    }
-
-    /// The cluster's default R and W apply only with the cluster's N.
-    fn defaults_for(&self, n: usize) -> Option<Quorum> {
-        self.defaults.filter(|defaults| defaults.n() == n)
-    }
-
-    /// The quorums that a read waits for. During a membership change, the cluster reports its R for the new layout
-    /// only; a majority of the old layout may be larger.
-    pub fn read_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
-        if self.ring.has_datacenters() {
-            return self.scoped_quorums(chosen);
-        } else if !self.ring.is_changing() {
-            return Ok(Quorums::of_layouts(&self.ring, &[self.quorum(chosen)?]));
-        }
-        let defaults = self.defaults_for(self.copies(chosen));
-        let Chosen { n, r, w, .. } = chosen;
-        // The cluster's R is the minimum for both layouts, unless the caller has chosen an R.
-        let r_min = if r.is_none() { defaults.map_or(1, Quorum::r) } else { 1 };
-        let at_least =
-            |quorum: Quorum| Quorum::new(quorum.n(), quorum.r().max(r_min.min(quorum.n())), quorum.w());
-        let quorums = placement::quorums(&self.ring, n, r, w)?.into_iter().map(at_least);
-        Ok(Quorums::of_layouts(&self.ring, &quorums.collect::<Result<Vec<_>, _>>()?))
     }
 
     /// Computes the fields for one attempt. An N, R or W that the caller left unset is sent as 0 if each layout or
@@ -262,13 +226,9 @@ impl Snapshot {
         // The ring has fewer than 2^16 servers.
         let number = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
         let scoped = if self.ring.has_datacenters() { Some(self.scoped(chosen)) } else { None };
-        let as_chosen = || [chosen.n, chosen.r, chosen.w].map(|chosen| chosen.map_or(0, number));
-        let [n, r, w] = if scoped.is_some() {
-            self.scoped_quorums(chosen)?;
-            as_chosen()
-        } else if self.ring.is_changing() {
-            placement::quorums(&self.ring, chosen.n, chosen.r, chosen.w)?;
-            as_chosen()
+        let [n, r, w] = if scoped.is_some() || self.ring.is_changing() {
+            self.quorums(chosen)?;
+            [chosen.n, chosen.r, chosen.w].map(|chosen| chosen.map_or(0, number))
         } else {
             let quorum = self.quorum(chosen)?;
             [quorum.n(), quorum.r(), quorum.w()].map(number)

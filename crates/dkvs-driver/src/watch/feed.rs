@@ -240,7 +240,7 @@ impl Placement {
         let ring = Some(&snapshot.ring).filter(|ring| ring.features().has_met())?;
         let (partition, quorums) = match &feed.topic.interest {
             Interest::Key(key) => {
-                let quorums = snapshot.read_quorums(snapshot.with_majority(feed.topic.chosen)).ok()?;
+                let quorums = snapshot.quorums(snapshot.with_majority(feed.topic.chosen)).ok()?;
                 (Partition::of_key(key), Some(Box::new(quorums)))
             }
             Interest::Register { name, .. } => (partition_of(name), None),

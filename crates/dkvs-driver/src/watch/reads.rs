@@ -16,7 +16,7 @@ use crate::routing::snapshot::{Chosen, Snapshot};
 impl Snapshot {
     /// Raises R to a majority, so that any two reads overlap.
     pub(super) fn with_majority(&self, chosen: Chosen) -> Chosen {
-        let Ok(quorums) = self.read_quorums(chosen) else { return chosen };
+        let Ok(quorums) = self.quorums(chosen) else { return chosen };
         let small = quorums.counts().iter().filter(|count| 2 * count.quorum.r() <= count.quorum.n());
         Chosen { r: small.map(|count| count.quorum.n() / 2 + 1).max().or(chosen.r), ..chosen }
     }
@@ -24,10 +24,8 @@ impl Snapshot {
     /// Raises R and the scope to cover all owners, in all datacenters.
     fn with_all(&self, chosen: Chosen) -> Chosen {
         let each = Chosen { scope: Some(Scope::Each), r: None, ..chosen };
-        let most = self
-            .read_quorums(each)
-            .ok()
-            .and_then(|all| all.counts().iter().map(|count| count.quorum.n()).max());
+        let most =
+            self.quorums(each).ok().and_then(|all| all.counts().iter().map(|count| count.quorum.n()).max());
         Chosen { r: most, ..each }
     }
 }

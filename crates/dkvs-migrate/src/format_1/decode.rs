@@ -14,9 +14,8 @@ use bytes::Bytes;
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::record::Record;
 use dkvs_proto::message::Durability;
-use dkvs_proto::record;
+use dkvs_proto::record::{self, CRC_LEN};
 use dkvs_replica::Hint;
-use dkvs_replica::raw::{CRC_LEN, crc_verified};
 
 const HAS_OWN: u8 = 1;
 const IS_INCOMPLETE: u8 = 2;
@@ -54,6 +53,6 @@ pub(super) fn hint(bytes: &Bytes) -> Option<Hint> {
 /// Decodes the record after a header that has `fixed_len` bytes before `own`.
 fn record_behind(bytes: &Bytes, fixed_len: usize, flags: u8) -> Option<Record> {
     let start = fixed_len + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
-    crc_verified(bytes.get(..start)?)?;
+    record::checked(bytes.get(..start)?).ok()?;
     record::decode(&bytes.slice(start..)).ok()
 }

@@ -71,8 +71,8 @@ pub enum Ask {
     Repair(Compare),
     /// A phase of tombstone GC.
     Reap {
-        /// The number of the sender's pass through all phases. It starts at a random number and counts up.
-        round: u64,
+        /// The number of the sender's *cycle*, one pass through all phases. It starts at a random number and counts up.
+        cycle: u64,
         /// The phase.
         step: ForgetStep,
         /// The keys, each with the digest of the sender's record, which holds only tombstones.

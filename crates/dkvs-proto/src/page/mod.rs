@@ -30,12 +30,11 @@ use self::descriptor::DESCRIPTOR_LEN;
 pub use self::descriptor::Descriptor;
 pub use self::walk::{Walk, WalkStep, reachable};
 use crate::read::Reader;
-use crate::record::{checked, seal};
+use crate::record::{CRC_LEN, checked, seal};
 use crate::wire;
 
 const ID_LEN: usize = 16;
 const HEADER_LEN: usize = ID_LEN + 2;
-const CRC_LEN: usize = 4;
 const CHILD_LEN: usize = 8 + ID_LEN + 4 + 4;
 const WIDE_CHILD_LEN: usize = 8 + ID_LEN + 4 + 8;
 

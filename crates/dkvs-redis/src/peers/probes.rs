@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::membership::neighbors::{NEIGHBORS_MAX, intervals_per_cycle};
+use dkvs_core::membership::neighbors::{NEIGHBORS_MAX, intervals_per_lap};
 
 use super::outbox::{Outbox, Peer};
 
@@ -20,7 +20,7 @@ const DISTANT_INTERVALS: u64 = 5;
 
 /// Requests the probes of the interval with this number.
 pub(super) fn of_interval(outboxes: &[Arc<Outbox>], interval: u64, wants_all: bool) {
-    if wants_all || intervals_per_cycle(outboxes.len()) == 1 {
+    if wants_all || intervals_per_lap(outboxes.len()) == 1 {
         return outboxes.iter().for_each(|outbox| outbox.request_probe());
     }
     let is_amiss = |peer: Peer| !peer.is_up() || peer.address.is_some() && !peer.takes_clients();

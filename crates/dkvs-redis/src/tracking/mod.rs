@@ -229,7 +229,7 @@ impl Tracking {
         self.add_followed(&mut lock(&self.table), db, key, Entry::sighted(tracked, sighting));
     }
 
-    /// Adds an entry, which the bundle's follower checks in its next round.
+    /// Adds an entry, which the bundle's follower checks in its next pass.
     fn add_followed(&self, table: &mut Table, db: u8, key: &[u8], entry: Entry) {
         self.add(table, Scope::Bundle(db), key, entry);
         self.has_new_keys[usize::from(db)].notify_one();

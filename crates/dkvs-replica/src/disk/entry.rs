@@ -24,9 +24,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::{Actor, Dot};
 use dkvs_core::merkle::EntryHash;
-use dkvs_proto::record::{self, RecordError};
-
-use super::crc::{self, CRC_LEN};
+use dkvs_proto::record::{self, CRC_LEN, RecordError};
 
 const LAYOUT_VERSION: u8 = 3;
 const HAS_OWN: u8 = 1;
@@ -94,7 +92,7 @@ impl Stored {
         if *copies > 0 {
             bytes.extend_from_slice(&copies.to_be_bytes());
         }
-        crc::append(&mut bytes);
+        record::seal(&mut bytes, 0);
         bytes
     }
 
@@ -233,7 +231,7 @@ fn decode(bytes: &Bytes) -> Result<Entry, RecordError> {
         return Err(RecordError::Version(version));
     }
     let start = record_start(flags);
-    let head = crc::verified(bytes.get(..start).ok_or(malformed)?).ok_or(RecordError::Checksum)?;
+    let head = record::checked(bytes.get(..start).ok_or(malformed)?)?;
     let own = head.get(HEAD_LEN..).and_then(read_dot);
     let record = record::decode(&bytes.slice(start..))?;
     Ok(Entry { record, own, is_incomplete: flags & IS_INCOMPLETE != 0, copies: copies_in(bytes) })

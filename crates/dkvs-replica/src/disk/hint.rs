@@ -19,9 +19,8 @@ use dkvs_core::causal::version::Dot;
 use dkvs_core::ring::position::{Partition, Position};
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Durability;
-use dkvs_proto::record::{self, RecordError};
+use dkvs_proto::record::{self, CRC_LEN, RecordError};
 
-use super::crc::{self, CRC_LEN};
 use super::entry::read_dot;
 use super::{PARTITION_LEN, partition_at};
 
@@ -93,7 +92,7 @@ impl Hint {
         if let Some(own) = self.own {
             record::write_dot(own, &mut bytes);
         }
-        crc::append(&mut bytes);
+        record::seal(&mut bytes, 0);
         record::encode(&self.record, &mut bytes);
         bytes.into()
     }
@@ -106,7 +105,7 @@ impl Hint {
             return Err(RecordError::Version(version));
         }
         let start = HEAD_LEN + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
-        let head = crc::verified(value.get(..start).ok_or(malformed)?).ok_or(RecordError::Checksum)?;
+        let head = record::checked(value.get(..start).ok_or(malformed)?)?;
         let durability = match durability {
             0 => Durability::Memory,
             1 => Durability::Interval,

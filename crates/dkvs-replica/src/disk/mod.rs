@@ -16,8 +16,6 @@
 
 pub(crate) mod collection;
 
-pub(crate) mod crc;
-
 pub(crate) mod entry;
 
 pub(crate) mod expiry;

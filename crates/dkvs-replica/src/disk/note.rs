@@ -5,19 +5,17 @@
 //! ```
 
 use bytes::Bytes;
-use dkvs_proto::codec;
+use dkvs_proto::{codec, record};
 use dkvs_storage::{Contents, Keyspace, StoreError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use super::crc;
 
 const LAYOUT_VERSION: u8 = 1;
 
 pub(crate) fn encode(note: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![LAYOUT_VERSION];
     codec::encode(note, &mut bytes);
-    crc::append(&mut bytes);
+    record::seal(&mut bytes, 0);
     bytes
 }
 
@@ -28,7 +26,9 @@ pub(crate) fn read_note<N: DeserializeOwned, A>(
     check: impl FnOnce(N) -> Option<A>,
 ) -> Result<Option<A>, StoreError> {
     let decode = |bytes: &Bytes| {
-        let (&[LAYOUT_VERSION], note) = crc::verified(bytes)?.split_first_chunk()? else { return None };
+        let (&[LAYOUT_VERSION], note) = record::checked(bytes).ok()?.split_first_chunk()? else {
+            return None;
+        };
         codec::decode(note).ok()
     };
     let Some(bytes) = contents.get(Keyspace::Meta, name)? else { return Ok(None) };

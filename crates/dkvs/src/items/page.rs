@@ -174,7 +174,7 @@ impl PageRead {
         deadline: Instant,
     ) -> Result<RangeAnswers, Error> {
         let start = Instant::now();
-        let quorums = snapshot.read_quorums(self.chosen)?;
+        let quorums = snapshot.quorums(self.chosen)?;
         let order = self.driver.owner_order(snapshot);
         let name = self.name(&[]);
         let needed = quorums.total(Quorum::r);

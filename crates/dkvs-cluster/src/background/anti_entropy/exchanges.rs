@@ -16,13 +16,13 @@ const RECORDS_AT_ONCE: usize = 32;
 pub(crate) enum Halt {
     #[error("the other server: {0:?}")]
     NotAnswered(OwnerAnswer),
-    #[error("the other server is busy with another anti-entropy round")]
+    #[error("the other server is busy with another anti-entropy pass")]
     Busy,
     #[error("one of the two servers has not read its records yet")]
     NotBuilt,
     #[error("this server: {0}")]
     Local(#[from] ReplicaError),
-    #[error("another part of the anti-entropy round has failed")]
+    #[error("another part of the anti-entropy pass has failed")]
     Over,
 }
 

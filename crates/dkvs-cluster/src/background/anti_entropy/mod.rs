@@ -91,7 +91,7 @@ const UNWANTED_MAX: usize = 1_024;
 /// Worst-case time for a pair to converge, if every entry differs. `None` if anti-entropy is disabled.
 pub(crate) fn takes_at_most(
     anti_entropy: &AntiEntropy,
-    intervals_per_cycle: u32,
+    intervals_per_lap: u32,
     entries: u64,
     bytes: u64,
 ) -> Option<Duration> {
@@ -102,7 +102,7 @@ pub(crate) fn takes_at_most(
     if interval.is_zero() {
         return None;
     }
-    Some(((interval + waits) * intervals_per_cycle).saturating_add(moves))
+    Some(((interval + waits) * intervals_per_lap).saturating_add(moves))
 }
 
 /// Digests of records that the peer refused permanently, so that they are not sent in every pass.

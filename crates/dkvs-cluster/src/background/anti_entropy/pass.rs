@@ -127,7 +127,7 @@ impl AntiEntropyPass<'_> {
         }
         // Recheck after a pause, to rule out writes in flight.
         if self.may_be_in_flight(&differing, within) || self.pair.is_far {
-            sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_cycle() })
+            sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_lap() })
                 .await;
             differing = self.differing(LEAF_LEVEL, &differing).await?;
         }

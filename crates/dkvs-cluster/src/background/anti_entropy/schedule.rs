@@ -188,7 +188,7 @@ impl AntiEntropySchedule {
             Ok(PassEnd::Repaired(_)) if !self.anti_entropy.with(self.server).is_far => Some(AFTER_REPAIR),
             Ok(PassEnd::Repaired(_) | PassEnd::Later) => Some(RETRY),
             Err(halt) => {
-                tracing::debug!(server = ?self.server, %halt, "an anti-entropy round could not be finished");
+                tracing::debug!(server = ?self.server, %halt, "an anti-entropy pass could not be finished");
                 Some(RETRY)
             }
         }

@@ -338,7 +338,7 @@ impl GcCycle<'_> {
             run_phase(self.owners, server, cycle, phase, keys, &Lease::unlimited()).await?
         } else {
             let halt = |(server, reason)| GcHalt::NotAnswered(server, reason);
-            let ask = Ask::Reap { round: cycle, step: phase, keys: keys.to_vec() };
+            let ask = Ask::Reap { cycle, step: phase, keys: keys.to_vec() };
             let answer = rollback_detection::ask(self.owners, server, ask).await.map_err(halt)?;
             let ReplicaAnswer::Reap(indices) = answer else { return Err(halt((server, another_question()))) };
             indices

@@ -56,7 +56,6 @@ use std::time::Duration;
 use dkvs_core::quorum::scope::{Numbers, Quorums, Scoped};
 use dkvs_core::quorum::slots::Slots;
 use dkvs_core::quorum::{Answer, Quorum, QuorumError};
-use dkvs_core::ring::placement;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Budget;
 use dkvs_metrics::memory::{self, Share};
@@ -199,27 +198,7 @@ impl Coordinator {
     }
 
     fn quorums_of(&self, asked: Numbers, scoped: Scoped) -> Result<Quorums, QuorumError> {
-        let ring = &self.owners.peers.ring;
-        if ring.has_datacenters() {
-            return Quorums::of(ring, scoped, asked, Some(self.configured));
-        }
-        let quorums = placement::quorums(ring, asked.n, asked.r, asked.w)?;
-        Ok(Quorums::of_layouts(ring, &self.at_least_configured(quorums, asked)))
-    }
-
-    /// An unspecified R or W is a majority, or the configured value if that is larger. The configured values alone
-    /// would be safe only if both layouts had the configured N.
-    fn at_least_configured(&self, quorums: Vec<Quorum>, Numbers { r, w, .. }: Numbers) -> Vec<Quorum> {
-        let configured = self.configured;
-        let raised = |quorum: Quorum| {
-            if quorum.n() != configured.n() {
-                return quorum; // The configured R and W are meant for another N.
-            }
-            let r = if r.is_none() { quorum.r().max(configured.r()) } else { quorum.r() };
-            let w = if w.is_none() { quorum.w().max(configured.w()) } else { quorum.w() };
-            Quorum::new(quorum.n(), r, w).unwrap_or(quorum)
-        };
-        quorums.into_iter().map(raised).collect()
+        Quorums::of(&self.owners.peers.ring, scoped, asked, Some(self.configured))
     }
 
     /// The quorums of a put that continues on a new ring. Falls back to the defaults if N or W no longer fit.

@@ -103,7 +103,7 @@ pub(crate) struct Registers {
     owners: Rc<Owners>,
     views: Rc<Views>,
     config: Rc<ServerConfig>,
-    metrics: Arc<RegisterMetrics>,
+    pub(crate) metrics: Arc<RegisterMetrics>,
     clock: Arc<ClusterClock>,
     /// Shutdown cancels these tasks with `stopping`, and waits for them. The coordinator shares both.
     tasks: TaskTracker,

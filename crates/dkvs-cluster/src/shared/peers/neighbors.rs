@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dkvs_core::membership::neighbors::{are_neighbors, intervals_per_cycle};
+use dkvs_core::membership::neighbors::{are_neighbors, intervals_per_lap};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_replica::RecordKind;
@@ -49,18 +49,18 @@ impl Peers {
     }
 
     /// The intervals that it takes to visit all peers.
-    pub(crate) fn intervals_per_cycle(&self) -> u32 {
-        intervals_per_cycle(self.ring.servers().len() - 1)
+    pub(crate) fn intervals_per_lap(&self) -> u32 {
+        intervals_per_lap(self.ring.servers().len() - 1)
     }
 
     /// Whether there are too many peers to visit all in each interval.
     pub(crate) fn is_large(&self) -> bool {
-        self.intervals_per_cycle() > 1
+        self.intervals_per_lap() > 1
     }
 
     /// Whether this server may call all others in the interval with this number.
     pub(crate) fn has_time_slot(&self, interval: u32) -> bool {
-        interval % self.intervals_per_cycle() == u32::from(self.me.number()) % self.intervals_per_cycle()
+        interval % self.intervals_per_lap() == u32::from(self.me.number()) % self.intervals_per_lap()
     }
 
     /// The time until the round robin next visits a peer, if it visits a few in each `interval`.
@@ -68,7 +68,7 @@ impl Peers {
         if !self.is_large() {
             return interval;
         }
-        let period = (interval * self.intervals_per_cycle()).as_millis().max(1);
+        let period = (interval * self.intervals_per_lap()).as_millis().max(1);
         let phase = period * u128::from(self.positions_ahead(server)) / self.ring.servers().len() as u128;
         let left = period - (self.now().as_millis() + period - phase) % period;
         Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX))
@@ -82,7 +82,7 @@ impl Peers {
 
     /// Scales a pause for a peer: unchanged for a neighbor, and growing with the cluster's size for the others.
     pub(crate) fn stretched(&self, server: ServerIndex, pause: Duration) -> Duration {
-        if self.is_neighbor(server) { pause } else { pause * self.intervals_per_cycle() }
+        if self.is_neighbor(server) { pause } else { pause * self.intervals_per_lap() }
     }
 
     /// Waits until work that needs all servers may call `server`. Returns one of the `VISITS_MAX` permits, which

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::CallEnd;
-use dkvs_core::membership::neighbors::intervals_per_cycle;
+use dkvs_core::membership::neighbors::intervals_per_lap;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::Ask;
@@ -140,8 +140,7 @@ impl Peers {
             self.ping(server).await;
             // The more peers are down, the less often each is pinged. A peer that returns calls this server, or a
             // neighbor reports it.
-            let intervals =
-                if self.is_up(server) { 1 } else { intervals_per_cycle(2 * self.suspects().len()) };
+            let intervals = if self.is_up(server) { 1 } else { intervals_per_lap(2 * self.suspects().len()) };
             next = began + self.ping_interval * intervals;
         }
     }

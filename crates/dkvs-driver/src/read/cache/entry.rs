@@ -62,7 +62,7 @@ pub(super) struct CacheEntry {
 pub struct Hit {
     pub(super) entry: Arc<CacheEntry>,
     /// The number of the first batch of barriers that can confirm this hit.
-    pub(super) round: u64,
+    pub(super) batch: u64,
     /// The entry's expiry or, in a bundle, that of the key that was read if it is earlier.
     pub(super) expires: WallMs,
 }
@@ -153,7 +153,7 @@ impl Hit {
 
 impl std::fmt::Debug for Hit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Hit in batch {}", self.round)
+        write!(f, "Hit in batch {}", self.batch)
     }
 }
 

@@ -77,7 +77,7 @@ pub(crate) struct ReadCache {
     /// A logical clock, which orders the beginnings of fills and of feeds.
     clock: u64,
     /// The number of the next *batch*: the barriers that are sent together.
-    round: u64,
+    batch: u64,
     /// The owners that get a barrier in the next batch.
     wanted: Vec<ServerIndex>,
     has_sender: bool,
@@ -95,7 +95,7 @@ impl ReadCache {
             snapshot: snapshot.clone(),
             feeds: Vec::new(),
             clock: 0,
-            round: 1,
+            batch: 1,
             wanted: Vec::new(),
             has_sender: false,
             heard_at: Instant::now(),
@@ -127,7 +127,7 @@ impl ReadCache {
             }
         }
         entry.owners.iter().for_each(|owner| self.want(*owner));
-        Some(Hit { expires: entry.expires, entry, round: self.round })
+        Some(Hit { expires: entry.expires, entry, batch: self.batch })
     }
 
     /// Ready once each of the hit's barriers is answered, late or no longer needed.
@@ -137,13 +137,13 @@ impl ReadCache {
         }
         // The farthest owner comes first, so that the read is usually woken only once.
         for owner in hit.entry.owners.iter().rev() {
-            std::task::ready!(self.feeds[owner.as_usize()].poll_batch(hit.round, cx));
+            std::task::ready!(self.feeds[owner.as_usize()].poll_batch(hit.batch, cx));
         }
         Poll::Ready(())
     }
 
     /// Whether the hit is still valid, and so is the result of its read.
-    pub(crate) fn confirm(&mut self, Hit { entry, round, expires }: &Hit) -> bool {
+    pub(crate) fn confirm(&mut self, Hit { entry, batch, expires }: &Hit) -> bool {
         if entry.is_removed.load(Ordering::Relaxed)
             || !self.is_followed(entry)
             || !self.is_before(*expires, entry)
@@ -151,7 +151,7 @@ impl ReadCache {
             self.table.penalize(entry.hash, self.payoff.penalty());
             return false;
         }
-        if !self.feeds_of(entry).all(|feed| feed.has_passed(*round)) {
+        if !self.feeds_of(entry).all(|feed| feed.has_passed(*batch)) {
             return false;
         }
         self.payoff.count_hit();
@@ -285,8 +285,8 @@ impl ReadCache {
 
     /// The barriers to send. Reads that arrive from now on wait for the next ones.
     pub(crate) fn take_batch(&mut self) -> Vec<SentBarrier> {
-        let batch = self.round;
-        self.round += 1;
+        let batch = self.batch;
+        self.batch += 1;
         self.has_sender = false;
         let barrier = |owner: ServerIndex| self.feeds[owner.as_usize()].send(&self.snapshot, owner, batch);
         self.wanted.drain(..).map(barrier).collect()

@@ -9,7 +9,7 @@
 //!
 //! Invariant: a leaf is the sum over the committed entries of its partition, or it is unknown.
 //!
-//! The exception is a partition with unreadable entries, which gets a random hash. Every exchange of anti-entropy
+//! The exception is a partition with unreadable entries, which gets a random hash. Every pass of anti-entropy
 //! then compares it key by key, and the peer sends the records that are missing here. Merging them detects and repairs
 //! the corruption.
 

@@ -20,15 +20,15 @@
 use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, Leaves};
 use dkvs_core::ring::position::Partition;
-use dkvs_proto::wire;
+use dkvs_proto::{record, wire};
 use dkvs_storage::{Batch, Contents, Keyspace, StoreError};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::LeafChange;
 use crate::disk::note::{self, read_note};
+use crate::disk::partition_at;
 use crate::disk::scan::or_corrupt;
-use crate::disk::{crc, partition_at};
 use crate::kind::RecordKind;
 
 const LAYOUT_VERSION: u8 = 3;
@@ -196,14 +196,14 @@ fn encode(leaves: &Leaves, end: Option<Partition>) -> Vec<u8> {
             push_leaf(&mut bytes, partition, sum);
         }
     }
-    crc::append(&mut bytes);
+    record::seal(&mut bytes, 0);
     bytes
 }
 
 /// Decodes a checkpoint; `None` if it is corrupt.
 fn decode(checkpoint: &Bytes) -> Option<Leaves> {
     let mut leaves = Leaves::empty();
-    let kept = match crc::verified(checkpoint)? {
+    let kept = match record::checked(checkpoint).ok()? {
         [LAYOUT_VERSION, kept @ ..] => kept,
         [PARTIAL_LAYOUT_VERSION, high, low, kept @ ..] => {
             for partition in u16::from_be_bytes([*high, *low])..=u16::MAX {

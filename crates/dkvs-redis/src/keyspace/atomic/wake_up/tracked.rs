@@ -1,17 +1,17 @@
 //! The *follower* of a bundle: a task that finds the writes of other front ends to the [tracked](crate::tracking) keys,
 //! which clients cache.
 //!
-//! The follower works in rounds. Each round reads the current state, and looks up two kinds of keys in it: those that
-//! were tracked since the last round, and those that differ from the last round's state. The tracking table has an
+//! The follower works in passes. Each pass reads the current state, and looks up two kinds of keys in it: those that
+//! were tracked since the last pass, and those that differ from the last pass's state. The tracking table has an
 //! *entry* for each key and client, with the key's *revision* as the client has read it. Each write changes the
 //! revision, so an entry with another revision than its key is stale.
 //!
-//! The bundle's [states](super::states) only signal that a round is due. They may be older than a client's read, so a
+//! The bundle's [states](super::states) only signal that a pass is due. They may be older than a client's read, so a
 //! comparison with them would invalidate keys that have not changed.
 //!
 //! # Invariants
-//! - An entry that a round has checked has the revision of that round's state. So a key that is created and deleted
-//!   between two rounds does no harm.
+//! - An entry that a pass has checked has the revision of that pass's state. So a key that is created and deleted
+//!   between two passes does no harm.
 //! - If the follower fails, all keys of the bundle are invalidated.
 
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ use super::states::{States, outlast_outage};
 use crate::keyspace::atomic::Registers;
 use crate::tracking::{Serial, Tracking};
 
-/// The pause after a round, in which the keys for the next one gather.
+/// The pause after a pass, in which the keys for the next one gather.
 const ROUND_PAUSE: Duration = Duration::from_millis(2);
 
 /// A follower without keys keeps its watch this long. The next read of a hot key would need it again.
@@ -46,9 +46,9 @@ struct TrackedKeys<'a> {
     db: u8,
     register: RegisterDriver,
     comparer: BundleComparer,
-    /// The state of the last round.
+    /// The state of the last pass.
     state: Option<Value>,
-    /// Entries are numbered by *serials*. The last round has checked all entries up to this one.
+    /// Entries are numbered by *serials*. The last pass has checked all entries up to this one.
     last_serial: Serial,
 }
 
@@ -81,7 +81,7 @@ impl TrackedKeys<'_> {
     /// Returns once the bundle has had no tracked keys for a while.
     async fn follow(mut self) -> Result<(), Failure> {
         let mut states = States::new(self.register.clone());
-        self.round().await?;
+        self.pass().await?;
         let mut linger = Box::pin(sleep(LINGER));
         loop {
             tokio::select! {
@@ -95,20 +95,20 @@ impl TrackedKeys<'_> {
                 }
                 state = states.next() => {
                     let is_change = state? != self.state;
-                    if is_change && self.round().await? {
+                    if is_change && self.pass().await? {
                         states.note_awaited_change();
                     } else {
                         states.note_other_state(is_change);
                     }
                 }
-                () = self.tracking.until_added(self.db) => drop(self.round().await?),
+                () = self.tracking.until_added(self.db) => drop(self.pass().await?),
             }
             sleep(ROUND_PAUSE).await;
         }
     }
 
-    /// Runs one round. Returns whether a tracked key may have changed since the last round.
-    async fn round(&mut self) -> Result<bool, Failure> {
+    /// Runs one pass. Returns whether a tracked key may have changed since the last pass.
+    async fn pass(&mut self) -> Result<bool, Failure> {
         // The serial is read first, so that the state is no older than the reads of these entries.
         let last_serial = self.tracking.last_serial();
         let state = outlast_outage(|| self.register.open()).await?.slot.value;
@@ -127,11 +127,11 @@ impl TrackedKeys<'_> {
         Ok(has_changed)
     }
 
-    /// The directory positions (*orders*) of the tracked keys that differ from the last round. `None` if any key may
+    /// The directory positions (*orders*) of the tracked keys that differ from the last pass. `None` if any key may
     /// differ.
     async fn changed_orders(&mut self, after: Option<&Value>) -> Option<BTreeSet<u64>> {
         let Self { tracking, db, register, comparer, state, last_serial } = self;
-        // The first round has no earlier state to compare with, and checks all entries as new ones.
+        // The first pass has no earlier state to compare with, and checks all entries as new ones.
         if *last_serial == 0 || state.as_ref() == after {
             return Some(BTreeSet::new());
         }
