@@ -9,10 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use dkvs_proto::context::ContextKeys;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -319,11 +320,7 @@ impl Keys {
     /// Records that a caller has presented this valid credential. See [`Keys::secrets_in_use`].
     pub fn shown(&self, credential: &Credential) {
         if let KeyHolder::Server(shared) = &self.0 {
-            shared
-                .shown
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert(credential.secret, Instant::now());
+            shared.shown.lock().insert(credential.secret, Instant::now());
         }
     }
 
@@ -332,7 +329,7 @@ impl Keys {
     pub fn secrets_in_use(&self) -> Vec<u16> {
         let KeyHolder::Server(shared) = &self.0 else { return Vec::new() };
         let accepted: BTreeSet<u16> = shared.accepted.borrow().secrets.numbers().collect();
-        let mut shown = shared.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = shared.shown.lock();
         shown.retain(|number, last| accepted.contains(number) && last.elapsed() < IN_USE_FOR);
         shown.keys().copied().collect()
     }
@@ -340,12 +337,6 @@ impl Keys {
 
 /// A subscription to key replacements.
 pub struct Changes(Option<watch::Receiver<Accepted>>);
-
-impl std::fmt::Debug for Changes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Changes")
-    }
-}
 
 impl Changes {
     /// Waits until the keys are replaced again.

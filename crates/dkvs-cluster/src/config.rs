@@ -174,9 +174,3 @@ impl ServerConfig {
         Wish { protocol: self.protocol, is_new: !self.has_old_numbers }
     }
 }
-
-impl std::fmt::Debug for ServerConfig {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ServerConfig({:?} of {})", self.me, self.ring.id())
-    }
-}

@@ -36,6 +36,7 @@ pub mod keyspace;
 pub mod merging;
 pub mod numbering;
 
+pub mod durability;
 pub mod eviction;
 
 pub mod quorum;

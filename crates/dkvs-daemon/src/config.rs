@@ -325,6 +325,7 @@ fn unknown_key(message: &str) -> Option<(&str, String)> {
     let likeness = |candidate: &str| strsim::jaro_winkler(candidate, &key.replace('-', "_").to_lowercase());
     let nearest = known_keys(known).map(|known| (likeness(known), known)).max_by(|a, b| a.0.total_cmp(&b.0));
     let suggestion = match nearest {
+        _ if key == "redis_db0" => "this setting has ended: see the upgrade steps in CHANGELOG.md".into(),
         Some((likeness, nearest)) if likeness >= LIKENESS_MIN => format!("did you mean \"{nearest}\"?"),
         _ => format!("known are {}", known_keys(known).collect::<Vec<_>>().join(", ")),
     };

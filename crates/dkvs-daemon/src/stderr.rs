@@ -9,11 +9,11 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use dkvs_metrics::{Metric, Source, Value};
+use parking_lot::{Condvar, Mutex};
 
 /// New lines are dropped while the queue holds this many bytes.
 const QUEUE_LEN_MAX: usize = 1 << 20;
@@ -49,28 +49,28 @@ struct Queue {
 
 pub(crate) fn start() -> io::Result<()> {
     thread::Builder::new().name("log".into()).spawn(write_lines)?;
-    queue().moved_at = Some(Instant::now());
+    QUEUE.lock().moved_at = Some(Instant::now());
     Ok(())
 }
 
 /// Waits until all lines are written, unless the reader has stalled.
 pub(crate) fn flush() {
     let deadline = Instant::now() + FLUSH_TIME_MAX;
-    let mut queue = queue();
+    let mut queue = QUEUE.lock();
     while queue.len > 0
         && let Some(moved_at) = queue.moved_at
     {
         let Some(left) = deadline.min(moved_at + STALL_MAX).checked_duration_since(Instant::now()) else {
             return;
         };
-        queue = DRAINED.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0;
+        DRAINED.wait_for(&mut queue, left);
     }
 }
 
 /// Writes the process's final message after the queued lines, even if the queue is full.
 pub(crate) fn last_line(text: &str) {
     let line = format!("{}\n", crate::printable::one_line(text)).into_bytes();
-    let mut queue = queue();
+    let mut queue = QUEUE.lock();
     if queue.moved_at.is_some() {
         queue.push(line);
     } else {
@@ -82,27 +82,25 @@ pub(crate) fn last_line(text: &str) {
 
 fn write_lines() {
     loop {
-        let waited = ADDED.wait_while(queue(), |queue| queue.lines.is_empty());
-        let line = waited.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
+        let mut queue = QUEUE.lock();
+        ADDED.wait_while(&mut queue, |queue| queue.lines.is_empty());
+        let line = queue.lines.pop_front().unwrap_or_default();
+        drop(queue);
         if io::stderr().write_all(&line).is_err() {
             DROPPED.fetch_add(1, Ordering::Relaxed);
         }
         // The warning is queued before this line is subtracted from `len`, so that a flush waits for the warning too.
-        let lines = queue().take_unreported();
+        let lines = QUEUE.lock().take_unreported();
         if lines > 0 {
             tracing::warn!(lines, "log lines were dropped, because stderr was not read in time");
         }
-        let mut queue = queue();
+        let mut queue = QUEUE.lock();
         queue.len -= line.len();
         queue.moved_at = Some(Instant::now());
         if queue.len == 0 {
             DRAINED.notify_all();
         }
     }
-}
-
-fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Queue {
@@ -123,7 +121,7 @@ impl Queue {
 
 impl Write for Queued {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut queue = queue();
+        let mut queue = QUEUE.lock();
         if queue.len < QUEUE_LEN_MAX {
             queue.push(line.to_vec());
         } else {

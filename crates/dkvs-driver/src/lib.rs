@@ -24,15 +24,7 @@ pub mod watch;
 pub mod absence;
 pub mod front_end;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use self::driver::Driver;
 pub use self::driver::config::ClientConfig;
 pub use self::error::Error;
 pub use self::register::RegisterDriver;
-
-/// Locks `mutex` and ignores poisoning. That is safe because no code under these locks leaves their contents half
-/// changed.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

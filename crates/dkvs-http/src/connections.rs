@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use dkvs_driver::absence::Absences;
-use dkvs_driver::lock;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_net::threads::Threads;
 use dkvs_tls::{Stream, Tls};
@@ -24,6 +23,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -258,7 +258,7 @@ async fn requests(
         // The router does nothing until its future is polled.
         let answering = router.call(request);
         OptionFuture::from(confirming).then(|_| answering).map_ok(|mut response| {
-            let mut rest = lock(&rest);
+            let mut rest = rest.lock();
             if let Some(body) = detached::detach(&mut response) {
                 *rest = Some(Rest::Endless(body));
             } else if closing.is_cancelled() || exchanges.has_unread_body() {
@@ -282,7 +282,7 @@ async fn requests(
         }
     };
     match ended {
-        Ok(otherwise) => lock(&rest).take().unwrap_or(otherwise),
+        Ok(otherwise) => rest.lock().take().unwrap_or(otherwise),
         Err(error) if error.is_parse() => Rest::Close(exchanges.replacement()),
         Err(error) => {
             tracing::debug!(%error, "an HTTP connection failed");

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use dkvs::{Client, Partition, check_key};
 use dkvs_browse::Space;
 use dkvs_core::numbering;
-use dkvs_driver::lock;
 use dkvs_json::{Copies, DatacenterJson, ServerJson};
 use futures::future::join3;
 use serde::Deserialize;
@@ -80,7 +79,7 @@ pub(crate) async fn ring(State(front_end): State<Arc<FrontEnd>>) -> Response {
     // An idle front end may have missed a membership change. If the refresh fails, serve the ring it has.
     let _ = timeout(STATUS_TIME_MAX, front_end.client.refresh()).await;
     let id = front_end.client.ring().id();
-    let mut last = lock(&front_end.ring);
+    let mut last = front_end.ring.lock();
     let text = match last.take() {
         Some((of, text)) if of == id => text,
         _ => ring_json(&front_end.client),

@@ -96,7 +96,7 @@ mod page;
 
 mod description;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
@@ -112,6 +112,7 @@ use dkvs_metrics::{Budget, Requests, Source};
 use dkvs_net::threads::Threads;
 use dkvs_tls::Tls;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::time::Instant;

@@ -3,10 +3,10 @@
 //! Hyper drops a request when its connection closes. But it looks only once it has read the whole request, and the
 //! write would have started by then. So after an absence, a write first waits for a moment.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dkvs_driver::absence::{self, Absences, GRACE};
-use dkvs_driver::lock;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// What a connection knows of its client.
@@ -23,14 +23,14 @@ impl Presence {
     }
 
     pub(crate) fn is_doubted(&self) -> bool {
-        self.absences.doubts(*lock(&self.confirmed))
+        self.absences.doubts(*self.confirmed.lock())
     }
 
     /// Gives hyper the time to notice a close. That proves something only if the request `is_whole`.
     pub(crate) async fn confirm(&self, is_whole: bool) {
         sleep(GRACE).await;
         if is_whole {
-            *lock(&self.confirmed) = Instant::now();
+            *self.confirmed.lock() = Instant::now();
         }
     }
 }

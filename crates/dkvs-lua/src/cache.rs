@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::script::Script;
 
@@ -32,7 +34,7 @@ impl ScriptCache {
     pub fn get(&self, sha: &[u8]) -> Option<Arc<Script>> {
         let mut sha = <[u8; SHA_LEN]>::try_from(sha).ok()?;
         sha.make_ascii_lowercase();
-        let mut scripts = self.lock();
+        let mut scripts = self.0.lock();
         if let Some(script) = scripts.young.get(&sha[..]) {
             return Some(script.clone());
         }
@@ -41,12 +43,12 @@ impl ScriptCache {
 
     /// Adds a script. The caller has checked that it compiles.
     pub fn insert(&self, script: Arc<Script>) {
-        self.lock().insert(script);
+        self.0.lock().insert(script);
     }
 
     /// The script whose hash is the next after `sha`. This does not count as a use.
     pub fn next_after(&self, sha: &[u8]) -> Option<Arc<Script>> {
-        let scripts = self.lock();
+        let scripts = self.0.lock();
         let later = (Excluded(sha), Unbounded);
         let next = [&scripts.young, &scripts.old].map(|generation| generation.range::<[u8], _>(later).next());
         next.into_iter().flatten().min_by_key(|(sha, _)| *sha).map(|(_, script)| script.clone())
@@ -54,17 +56,13 @@ impl ScriptCache {
 
     /// The number of scripts.
     pub fn count(&self) -> usize {
-        let scripts = self.lock();
+        let scripts = self.0.lock();
         scripts.young.len() + scripts.old.len()
     }
 
     /// Removes all scripts.
     pub fn clear(&self) {
-        *self.lock() = Generations::default();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Generations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = Generations::default();
     }
 }
 

@@ -5,10 +5,11 @@
 //! that is already allocated. docs/internals/gauges.md lists all limits.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -110,7 +111,7 @@ impl Budget {
         let before = self.0.taken.fetch_add(amount, SeqCst);
         self.0.gauge.rose_to(before + amount);
         if before <= self.0.limit && before + amount > self.0.limit {
-            *self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.0.overdrawn_at.lock() = Some(Instant::now());
             self.0.gauge.was_full();
             self.wake();
         }
@@ -126,7 +127,7 @@ impl Budget {
     /// When charges went over the limit, if they still are.
     #[must_use]
     pub fn overdrawn_since(&self) -> Option<Instant> {
-        let overdrawn_at = self.0.overdrawn_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let overdrawn_at = self.0.overdrawn_at.lock();
         let since = (*overdrawn_at)?;
         if self.is_overdrawn() { Some(since) } else { None }
     }

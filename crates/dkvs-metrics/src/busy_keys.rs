@@ -9,11 +9,11 @@
 //! most requests cost one multiplication. Only a sample takes the lock and reads the clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs_proto::message::activity::{KeySpace, KeyTraffic};
 use dkvs_proto::message::barrier::KeyHash;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 const PERIOD: Duration = Duration::from_secs(5);
@@ -127,7 +127,7 @@ impl BusyKeys {
 
     /// Locks the periods, and begins the next one if it is due.
     fn periods(&self) -> MutexGuard<'_, Periods> {
-        let mut periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut periods = self.periods.lock();
         let now = Instant::now();
         let end = periods.current.start + PERIOD;
         if now < end {

@@ -14,11 +14,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use dkvs_metrics::Budget;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -27,7 +28,6 @@ use tokio_util::sync::CancellationToken;
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
 use crate::dyn_socket::{BoxedSocket, DynStream};
-use crate::lock;
 use crate::seal::stream::SealedStream;
 use crate::tcp::pool::{IdleStreams, StreamPermits};
 use crate::udp::datagrams::{Datagrams, Leaving, Requests, Taken};
@@ -72,7 +72,7 @@ impl Shared {
     /// Runs `work` under the lock. Then wakes the callers whose calls ended, and the event loop if it has to send.
     pub(crate) fn with<A>(&self, work: impl FnOnce(&mut Datagrams) -> A) -> A {
         let (done, woken, idle) = {
-            let mut datagrams = lock(&self.datagrams);
+            let mut datagrams = self.datagrams.lock();
             let done = work(&mut datagrams);
             (done, datagrams.peers.take_woken(), datagrams.take_waker())
         };
@@ -110,7 +110,7 @@ impl Shared {
         loop {
             // An idle port disarms its timer, so that a lone exchange, such as a ping, does not wake the thread again.
             // A busy port keeps its timer, since arming one costs a system call.
-            if was_idle && !lock(&self.datagrams).peers.has_calls() {
+            if was_idle && !self.datagrams.lock().peers.has_calls() {
                 was_idle = false;
                 let due = timer.deadline();
                 timer.set(sleep_until(due));
@@ -171,7 +171,7 @@ impl Shared {
             ready
         })
         .await;
-        lock(&self.datagrams).idle = None;
+        self.datagrams.lock().idle = None;
         has_waited
     }
 
@@ -182,7 +182,7 @@ impl Shared {
         timer: Pin<&mut Sleep>,
     ) -> Poll<()> {
         let has_calls = {
-            let datagrams = &mut *lock(&self.datagrams);
+            let datagrams = &mut *self.datagrams.lock();
             if datagrams.has_work() || datagrams.outbox.is_closed() {
                 return Poll::Ready(());
             }
@@ -203,7 +203,7 @@ impl Shared {
     fn receive(&self, began: Instant, requested: &mut impl FnMut(Instant, &Requests<'_>)) -> bool {
         let mut now = began;
         {
-            let Datagrams { channels, has_queued, .. } = &mut *lock(&self.datagrams);
+            let Datagrams { channels, has_queued, .. } = &mut *self.datagrams.lock();
             *has_queued = false;
             channels.begin_tick();
         }
@@ -251,7 +251,7 @@ impl Shared {
     pub(crate) fn flush(&self) {
         let now = Instant::now();
         loop {
-            let next = lock(&self.datagrams).next(now);
+            let next = self.datagrams.lock().next(now);
             match next {
                 None => return,
                 Some(Leaving::Hello(to, local, hello)) => {
@@ -269,7 +269,7 @@ impl Shared {
                     } else {
                         Counters::count(&self.counters.unsent);
                     }
-                    lock(&self.datagrams).outbox.recycle(batch);
+                    self.datagrams.lock().outbox.recycle(batch);
                 }
             }
         }
@@ -283,7 +283,7 @@ impl Shared {
         Counters::count(&self.counters.unsent);
         tracing::debug!(%to, %error, "cannot send datagrams");
         if exceeds_mtu(&error) {
-            lock(&self.datagrams).outbox.paths.lower(to.ip(), segment_len);
+            self.datagrams.lock().outbox.paths.lower(to.ip(), segment_len);
         }
         false
     }

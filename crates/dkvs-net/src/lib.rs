@@ -81,10 +81,3 @@ pub use rpc::endpoint::{Endpoint, Silences};
 pub use rpc::lease::Lease;
 pub use rpc::server::{Arrived, Reach, Responder, STOP_NOTICE, Server, Service};
 pub use socket::Socket;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex, and ignores poisoning. The data must be valid at every point where a holder could panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -4,12 +4,10 @@
 //! less than one call to a live server is in flight, however slow servers are. Dead servers give no sample, and so
 //! delay nothing.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
-
-use crate::lock;
 
 /// Round trips between the starts of two calls.
 const ROUND_TRIPS: u32 = 2;
@@ -27,14 +25,14 @@ pub struct Pacer {
 impl Pacer {
     /// Records the round trip of a cheap call.
     pub fn sample(&self, round_trip: Duration) {
-        let mut known = lock(&self.round_trip);
+        let mut known = self.round_trip.lock();
         *known = round_trip.max(*known / 2);
     }
 
     /// Waits until the next call may begin.
     pub async fn wait(&self) {
         let _first = self.queue.lock().await;
-        let pause = (*lock(&self.round_trip) * ROUND_TRIPS).min(PAUSE_MAX);
+        let pause = (*self.round_trip.lock() * ROUND_TRIPS).min(PAUSE_MAX);
         sleep(pause).await;
     }
 }

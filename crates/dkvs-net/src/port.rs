@@ -2,16 +2,15 @@
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use socket2::{Domain, Protocol, SockRef, TcpKeepalive, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::lock;
 use crate::socket::{EachDatagram, Socket};
 
 /// Socket buffer size requested for each direction: enough for a burst of a few thousand datagrams. The kernel caps it.
@@ -258,7 +257,7 @@ impl Socket for Port {
     }
 
     async fn readable(&self) -> io::Result<()> {
-        if lock(&self.received).left.is_empty() { self.udp.readable().await.map(drop) } else { Ok(()) }
+        if self.received.lock().left.is_empty() { self.udp.readable().await.map(drop) } else { Ok(()) }
     }
 
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()> {
@@ -266,7 +265,7 @@ impl Socket for Port {
     }
 
     fn try_recv_at(&self, each: &mut EachDatagram<'_>) -> io::Result<()> {
-        let mut received = lock(&self.received);
+        let mut received = self.received.lock();
         if received.left.is_empty() {
             self.fill(&mut received)?;
         }

@@ -28,6 +28,7 @@ pub mod watch;
 
 use admin::{AdminAnswer, AdminRequest};
 use client::{ClientAnswer, ClientRequest};
+pub use dkvs_core::durability::Durability;
 use dkvs_core::ring::RingId;
 use replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use serde::{Deserialize, Serialize};
@@ -335,17 +336,4 @@ pub enum Refusal {
     /// The server does not vote on registers: it has just started, or its disk has lost votes. Ask the other owners. A
     /// proposer also gives this answer while it lacks the pages of a command, or the cluster's time.
     NoVote,
-}
-
-/// The minimum durability of a write before it is acknowledged. The server's own level applies if it is stronger.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Durability {
-    /// Handed to the kernel, so it survives a process crash. The weakest level: it defers to the server's own.
-    #[default]
-    Memory,
-    /// Like `Memory`, and also synced to disk within the server's flush interval.
-    Interval,
-    /// Synced to disk before the acknowledgement.
-    Fsync,
 }

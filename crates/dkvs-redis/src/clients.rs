@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::{Credential, DatabaseLimit, Keys};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::Address;
 use crate::invalidations::Invalidations;
-use crate::lock;
 
 /// The user name of a client without a credential.
 pub(crate) const DEFAULT_USER: &str = "default";
@@ -57,7 +57,7 @@ pub(crate) struct Client {
     /// Cancelled when a new client takes over this connection's slot.
     pub(crate) displaced: CancellationToken,
     pub(crate) invalidations: Invalidations,
-    about: Mutex<About>,
+    pub(crate) about: Mutex<About>,
 }
 
 /// The mutable part of a [`Client`].
@@ -116,7 +116,7 @@ impl Clients {
         announced: Address,
         max: usize,
     ) -> Option<Arc<Client>> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if open.present.len() + open.left.len() >= max && !open.displace_oldest() {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return None;
@@ -157,14 +157,14 @@ impl Clients {
 
     /// Records that a client has disconnected while its commands are still running.
     pub(crate) fn note_left(&self, client: &Client) {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if let Some(client) = open.present.remove(&client.id) {
             open.left.insert(client.id, client);
         }
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        let Open { present, left, displaced } = &mut *lock(&self.open);
+        let Open { present, left, displaced } = &mut *self.open.lock();
         for clients in [present, left, displaced] {
             clients.remove(&id);
         }
@@ -172,15 +172,15 @@ impl Clients {
 
     /// The clients that are still connected.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        lock(&self.open).present.values().cloned().collect()
+        self.open.lock().present.values().cloned().collect()
     }
 
     pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
-        lock(&self.open).present.get(&id).cloned()
+        self.open.lock().present.get(&id).cloned()
     }
 
     pub(crate) fn len(&self) -> usize {
-        lock(&self.open).present.len()
+        self.open.lock().present.len()
     }
 
     /// The number of connections since the start.
@@ -195,8 +195,14 @@ impl Clients {
 
     /// Closes the connections whose credentials are no longer accepted.
     pub(crate) fn close_refused(&self, credentials: &Keys) {
-        for client in lock(&self.open).all() {
-            if client.about().credential.as_ref().is_some_and(|credential| !credentials.accepts(credential)) {
+        for client in self.open.lock().all() {
+            if client
+                .about
+                .lock()
+                .credential
+                .as_ref()
+                .is_some_and(|credential| !credentials.accepts(credential))
+            {
                 client.closed.cancel();
             }
         }
@@ -206,8 +212,8 @@ impl Clients {
     /// rotation of the cluster key.
     pub(crate) fn check(&self, idle_max: Option<Duration>, credentials: &Keys) {
         let open = Credential::open();
-        for client in lock(&self.open).all() {
-            let about = client.about();
+        for client in self.open.lock().all() {
+            let about = client.about.lock();
             let About { state, changed, ref credential, .. } = *about;
             credentials.shown(credential.as_ref().unwrap_or(&open));
             let max = match state {
@@ -272,12 +278,8 @@ impl About {
 }
 
 impl Client {
-    pub(crate) fn about(&self) -> MutexGuard<'_, About> {
-        lock(&self.about)
-    }
-
     pub(crate) fn enter(&self, state: Activity) {
-        let mut about = self.about();
+        let mut about = self.about.lock();
         about.state = state;
         about.changed = Instant::now();
         about.request_len = 0;
@@ -285,7 +287,7 @@ impl Client {
 
     /// The `CLIENT LIST` line. It has all of Redis's fields; those without a meaning here are zero.
     pub(crate) fn describe(&self) -> String {
-        let about = self.about();
+        let about = self.about.lock();
         let About {
             name, library, library_version, command, db, version, request_len, queued, changed, ..
         } = &*about;

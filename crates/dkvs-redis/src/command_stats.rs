@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_metrics::to_f64;
 use dkvs_transaction::jobs::calls::{KeyLookups, ScriptCalls};
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-
-use crate::lock;
 
 /// The counters of one front end, shared by all its threads.
 pub(crate) struct CommandStats {
@@ -43,11 +41,11 @@ impl CommandStats {
         for counter in calls.chain([&self.hits, &self.misses]) {
             counter.store(0, Ordering::Relaxed);
         }
-        *lock(&self.baseline) = shared;
+        *self.baseline.lock() = shared;
     }
 
     pub(crate) fn since_reset(&self, shared: SharedCounts) -> SharedCounts {
-        let baseline = *lock(&self.baseline);
+        let baseline = *self.baseline.lock();
         std::array::from_fn(|index| shared[index].saturating_sub(baseline[index]))
     }
 

@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
@@ -15,8 +14,7 @@ use bytes::Bytes;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_resp::{Reply, Version};
 use futures::task::AtomicWaker;
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The limit on one connection's queue, in bytes, while the invalidations of all connections exceed their budget.
 const CROWDED_LEN_MAX: usize = 256 << 10;
@@ -61,7 +59,7 @@ struct Waiting {
 impl Invalidations {
     /// Queues a notice behind the reply to the command with the number `after`.
     pub(crate) fn push(&self, notice: Notice, after: u64, budget: &Budget) -> Result<(), TooFarBehind> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let len_max = if budget.is_overdrawn() { CROWDED_LEN_MAX } else { budget.limit() / 2 };
         if waiting.len > len_max {
             return Err(TooFarBehind);
@@ -94,7 +92,7 @@ impl Invalidations {
 
     /// Removes and returns the notices that may be sent before the reply to the command with this number.
     pub(crate) fn take_before(&self, command: u64) -> VecDeque<Queued> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let all = std::mem::take(&mut waiting.queue);
         let (due, later): (_, VecDeque<_>) = all.into_iter().partition(|queued| queued.after < command);
         self.has_any.store(!later.is_empty(), Ordering::Release);

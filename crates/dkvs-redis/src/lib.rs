@@ -56,8 +56,6 @@ mod config;
 mod inbox;
 mod metrics;
 
-use dkvs_driver::lock;
-
 pub use address::Address;
 pub use config::Config;
 pub use inbox::Inbox;

@@ -1,8 +1,8 @@
 //! Metrics of the Redis front end.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use dkvs::Operation;
@@ -11,8 +11,7 @@ use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
 use dkvs_metrics::{Budget, Metric, Permit, Requests, Source, Value, to_f64};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The value of the metric label `door`, which names the front end.
 const FRONT_END: &str = "redis";
@@ -56,7 +55,7 @@ impl Metrics {
     /// The number of refusals of commands that Redis would have run, by [label](RefusalReason::label).
     #[must_use]
     pub fn refusals(&self) -> Vec<(String, u64)> {
-        let refused = lock(&self.refused);
+        let refused = self.refused.lock();
         let counted = refused.iter().filter(|(_, count)| **count > 0);
         counted.map(|((reason, command), count)| (reason.label(command), *count)).collect()
     }
@@ -64,7 +63,9 @@ impl Metrics {
     /// Adds `count` refusals of a command, and returns the new total. Adding 0 creates the series, so that a monitor
     /// sees the first refusal as an increase.
     pub(crate) fn count_refusals(&self, reason: RefusalReason, command: &str, count: u64) -> u64 {
-        *lock(&self.refused)
+        *self
+            .refused
+            .lock()
             .entry((reason, command.to_owned()))
             .and_modify(|sum| *sum += count)
             .or_insert(count)
@@ -78,12 +79,12 @@ impl Metrics {
         for step in &mut steps {
             step.db = numbering::number_of_stored(step.db);
         }
-        *lock(&self.long_steps) = steps;
+        *self.long_steps.lock() = steps;
     }
 
     /// The age of the oldest long step. Only an overdue step gets labels, to avoid many short-lived series.
     fn long_step_metric(&self) -> Metric {
-        let steps = lock(&self.long_steps);
+        let steps = self.long_steps.lock();
         let oldest = steps.iter().max_by_key(|step| step.age_ms);
         let age = Duration::from_millis(oldest.map_or(0, |step| step.age_ms));
         let help =
@@ -126,7 +127,7 @@ impl Source for Metrics {
         metrics.push(self.long_step_metric());
         let help =
             "Refused commands that Redis would have done. Without a reason, database 0 has quorum keys.";
-        metrics.extend(lock(&self.refused).iter().map(|((reason, command), count)| {
+        metrics.extend(self.refused.lock().iter().map(|((reason, command), count)| {
             let metric = Metric::new("redis_refused_commands", help, Value::Counter(to_f64(*count)));
             let metric = metric.label("command", command);
             if *reason == RefusalReason::QuorumKeys { metric } else { metric.label("reason", reason.name()) }

@@ -7,7 +7,7 @@
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use dkvs_metrics::memory::{self, Share};
@@ -15,10 +15,10 @@ use dkvs_metrics::{Budget, Permit};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::machine::time;
+use parking_lot::Mutex;
 
 use crate::clients::Client;
 use crate::invalidations::Notice;
-use crate::lock;
 use crate::slow_log::words::redacted;
 
 /// A line is cut after about this many bytes of arguments.
@@ -72,10 +72,10 @@ impl Monitors {
     }
 
     pub(crate) fn add(&self, client: &Arc<Client>) {
-        let mut all = lock(&self.all);
+        let mut all = self.all.lock();
         all.retain(|other| other.upgrade().is_some_and(|other| other.id != client.id));
         all.push(Arc::downgrade(client));
-        client.about().is_monitor = true;
+        client.about.lock().is_monitor = true;
         self.has_any.store(true, Ordering::Relaxed);
     }
 
@@ -111,9 +111,9 @@ impl Monitors {
     }
 
     fn send(&self, lines: &[String]) {
-        let mut all = lock(&self.all);
+        let mut all = self.all.lock();
         all.retain(|monitor| {
-            let Some(monitor) = monitor.upgrade().filter(|monitor| monitor.about().is_monitor) else {
+            let Some(monitor) = monitor.upgrade().filter(|monitor| monitor.about.lock().is_monitor) else {
                 return false;
             };
             let push = |line: &String| {
@@ -135,12 +135,12 @@ impl Monitors {
 
 impl Transcript {
     pub(crate) fn begin_attempt(&self) {
-        *lock(&self.attempt) = Attempt::default();
+        *self.attempt.lock() = Attempt::default();
     }
 
     /// Adds a command that the script has called.
     pub(crate) fn add(&self, Ended { name, flags, words, failure, .. }: Ended<'_>) {
-        let mut attempt = lock(&self.attempt);
+        let mut attempt = self.attempt.lock();
         let is_forbidden = failure.is_some() && flags.contains(&"noscript");
         if attempt.is_cut || is_forbidden || !has_run(failure) {
             return;
@@ -153,12 +153,12 @@ impl Transcript {
     }
 
     pub(crate) fn end_attempt(&self, answer: &Result<Reply, Failure>) {
-        lock(&self.attempt).result = Some(answer.as_ref().map(drop).map_err(Failure::clone));
+        self.attempt.lock().result = Some(answer.as_ref().map(drop).map_err(Failure::clone));
     }
 
     /// The last attempt, if the client's reply is its result. Any other failure has discarded the attempt.
     fn take_if_counted(&self, failure: Option<&Failure>) -> Option<Attempt> {
-        let attempt = std::mem::take(&mut *lock(&self.attempt));
+        let attempt = std::mem::take(&mut *self.attempt.lock());
         let has_counted = attempt.result.as_ref()?.as_ref().err() == failure;
         has_counted.then_some(attempt)
     }

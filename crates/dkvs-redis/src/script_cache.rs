@@ -12,7 +12,7 @@
 //! cannot bring its scripts back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,9 +24,9 @@ use dkvs_transaction::machine::time;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::lock;
 use crate::peers::Peers;
 
 /// How long a command waits for the last front ends, if a majority has answered.
@@ -233,7 +233,7 @@ impl SharedScripts {
 
     /// Empties the cache if the flush with this number is news. Returns the last flush.
     fn follow_flush(&self, number: u64) -> MutexGuard<'_, u64> {
-        let mut last_flush = lock(&self.last_flush);
+        let mut last_flush = self.last_flush.lock();
         if number > *last_flush {
             *last_flush = number;
             self.cache.clear();
@@ -242,7 +242,7 @@ impl SharedScripts {
     }
 
     fn last_flush(&self) -> u64 {
-        *lock(&self.last_flush)
+        *self.last_flush.lock()
     }
 }
 

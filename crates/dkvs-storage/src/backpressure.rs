@@ -16,8 +16,9 @@
 //! its length amounts to.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const BACKLOG_UNDELAYED_MAX: u32 = 1;
 const BACKLOG_MAX: u32 = 4;
@@ -62,11 +63,11 @@ impl Backpressure {
     }
 
     pub(crate) fn flush_begins(&self, len: u64) {
-        self.pace().under_way = Some((Instant::now(), len));
+        self.pace.lock().under_way = Some((Instant::now(), len));
     }
 
     pub(crate) fn flush_has_ended(&self) {
-        let mut pace = self.pace();
+        let mut pace = self.pace.lock();
         *pace = FlushPace { seconds_per_byte: pace.so_far(), under_way: None };
         self.backlog.fetch_sub(1, Ordering::Relaxed);
     }
@@ -83,16 +84,12 @@ impl Backpressure {
 
     /// How long commits of this many bytes wait, at the current backlog.
     pub(crate) fn delay(&self, len: usize) -> Duration {
-        let pace = self.pace();
+        let pace = self.pace.lock();
         delay(self.unflushed(), pace.seconds_per_byte.max(pace.so_far()), len)
     }
 
     fn unflushed(&self) -> u32 {
         self.backlog.load(Ordering::Relaxed) + self.overflow.load(Ordering::Relaxed)
-    }
-
-    fn pace(&self) -> MutexGuard<'_, FlushPace> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,8 +2,10 @@
 //! *poisoned*: it refuses all writes until it is reopened.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::backpressure::Backpressure;
 use crate::{StoreError, Usage};
@@ -82,7 +84,7 @@ impl Condition {
     ) -> Option<A> {
         self.attempt(what, is_logged, || {
             let result = work();
-            *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = result.as_ref().err().cloned();
+            *self.obstacle.lock() = result.as_ref().err().cloned();
             result
         })
     }
@@ -92,18 +94,16 @@ impl Condition {
         if !self.backpressure.is_nearly_full() {
             return None;
         }
-        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.obstacle.lock().clone()
     }
 
     /// Sleeps until woken or for `time`. Returns whether the thread should continue.
     pub(crate) fn pause(&self, time: Duration) -> bool {
-        let is_closing = self.is_closing.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.news.wait_timeout_while(is_closing, time, {
-            // The predicate holds only on its first call, so any wake-up ends the pause.
-            let mut is_first = true;
-            move |is_closing| std::mem::take(&mut is_first) && !*is_closing
-        });
-        !*waited.unwrap_or_else(PoisonError::into_inner).0 && self.check().is_ok()
+        let mut is_closing = self.is_closing.lock();
+        if !*is_closing {
+            self.news.wait_for(&mut is_closing, time);
+        }
+        !*is_closing && self.check().is_ok()
     }
 
     /// Wakes all paused threads, for example because there are new tables.
@@ -112,7 +112,7 @@ impl Condition {
     }
 
     pub(crate) fn close(&self) {
-        *self.is_closing.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.is_closing.lock() = true;
         self.wake();
     }
 }

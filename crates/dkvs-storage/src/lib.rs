@@ -99,6 +99,7 @@ pub use batch::{Batch, KEY_LEN_MAX, VALUE_LEN_MAX};
 pub use contents::DiskContents;
 pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, Start, make_private};
 pub use disk_store::{DiskConfig, DiskStore};
+pub use dkvs_core::durability::Durability;
 pub use dyn_store::DynStore;
 pub use error::StoreError;
 pub use files::{LOST_AND_FOUND, create_dir, sync_dir};
@@ -163,18 +164,6 @@ impl Keyspace {
     pub(crate) fn index(self) -> usize {
         self as usize
     }
-}
-
-/// How durable a batch must be before its commit completes. Stronger levels compare greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Durability {
-    /// The kernel has the batch. A killed process loses nothing; a power cut may lose any amount.
-    Memory,
-    /// As `Memory`, and the store syncs the batch to the disk within its flush interval. A power cut loses at
-    /// most the writes of that interval.
-    Interval,
-    /// The batch is on the disk, and so is every batch that was committed before it.
-    Fsync,
 }
 
 /// Limits for one [`Contents::scan`]. The first entry may exceed `bytes_max`, so that a paged scan can pass a large

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::{Batch, Contents, Durability, Head, KeyRange, Keyspace, ScanLimit, Store, StoreError};
 
@@ -53,16 +54,7 @@ impl MemoryStore {
 
     /// Opens a closed store again, with everything it held.
     pub fn reopen(&self) {
-        self.lock().is_closed = false;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, MemoryState> {
-        // No code under this lock can panic, so the state is always consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn isolate(&self) -> MutexGuard<'_, ()> {
-        self.isolation.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().is_closed = false;
     }
 }
 
@@ -74,7 +66,7 @@ impl Default for MemoryStore {
 
 impl Contents for MemoryStore {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let trees = state.open()?;
         Ok(trees[keyspace.index()].get(key).cloned())
     }
@@ -85,7 +77,7 @@ impl Contents for MemoryStore {
         after: Option<&[u8]>,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let trees = state.open()?;
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let entries = trees[keyspace.index()].range::<[u8], _>((start, Bound::Unbounded));
@@ -98,7 +90,7 @@ impl Contents for MemoryStore {
         range: &KeyRange,
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let trees = state.open()?;
         if range.is_empty() {
             return Ok(Vec::new());
@@ -115,15 +107,15 @@ impl Store for MemoryStore {
         A: Send + 'static,
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
-        let _guard = self.isolate();
-        self.lock().open()?;
+        let _guard = self.isolation.lock();
+        self.state.lock().open()?;
         reading(self)
     }
 
     async fn commit(&self, batch: Batch, _durability: Durability) -> Result<(), StoreError> {
         batch.check()?;
-        let _guard = self.isolate();
-        let mut state = self.lock();
+        let _guard = self.isolation.lock();
+        let mut state = self.state.lock();
         let trees = state.open()?;
         for (keyspace, key, value) in batch {
             let tree = &mut trees[keyspace.index()];
@@ -144,7 +136,7 @@ impl Store for MemoryStore {
     }
 
     async fn close(&self) -> Result<(), StoreError> {
-        self.lock().is_closed = true;
+        self.state.lock().is_closed = true;
         Ok(())
     }
 }

@@ -5,8 +5,10 @@
 //! last: each thread has a heap of its own, so a light load should use only a few of them.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle, Thread};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::threads::spawn;
 
@@ -18,12 +20,9 @@ type Job = Box<dyn FnOnce() + Send>;
 /// A pool of read threads. Dropping it waits for all reads.
 #[derive(Default)]
 pub(crate) struct ReadPool {
-    shared: Arc<Shared>,
+    queue: Arc<Mutex<JobQueue>>,
     threads: Vec<JoinHandle<()>>,
 }
-
-#[derive(Default)]
-struct Shared(Mutex<JobQueue>);
 
 #[derive(Default)]
 struct JobQueue {
@@ -35,7 +34,7 @@ struct JobQueue {
 
 impl ReadPool {
     pub(crate) fn run(&mut self, job: impl FnOnce() + Send + 'static) {
-        let mut queue = self.shared.lock();
+        let mut queue = self.queue.lock();
         queue.jobs.push_back(Box::new(job));
         let idle = queue.idle.pop();
         drop(queue);
@@ -49,10 +48,10 @@ impl ReadPool {
     /// Starts another thread. If that fails, the job waits for a busy thread, or runs on the caller's if the pool has
     /// none.
     fn grow(&mut self) {
-        let shared = Arc::clone(&self.shared);
-        self.threads.extend(spawn("dkvs-read", move || shared.work()));
+        let queue = Arc::clone(&self.queue);
+        self.threads.extend(spawn("dkvs-read", move || work(&queue)));
         if self.threads.is_empty() {
-            let jobs = std::mem::take(&mut self.shared.lock().jobs);
+            let jobs = std::mem::take(&mut self.queue.lock().jobs);
             for job in jobs {
                 job();
             }
@@ -62,7 +61,7 @@ impl ReadPool {
 
 impl Drop for ReadPool {
     fn drop(&mut self) {
-        self.shared.lock().is_closed = true;
+        self.queue.lock().is_closed = true;
         for thread in &self.threads {
             thread.thread().unpark();
         }
@@ -72,29 +71,21 @@ impl Drop for ReadPool {
     }
 }
 
-impl Shared {
-    fn work(&self) {
-        while let Some(job) = self.next() {
-            job();
-        }
+fn work(queue: &Mutex<JobQueue>) {
+    while let Some(job) = next_job(queue) {
+        job();
     }
+}
 
-    /// Waits for a job. `None` once the pool is closed and empty.
-    fn next(&self) -> Option<Job> {
-        let mut queue = self.lock();
-        while queue.jobs.is_empty() && !queue.is_closed {
-            let me = thread::current();
-            queue.idle.push(me.clone());
-            drop(queue);
-            thread::park();
-            queue = self.lock();
-            // After a spurious wakeup the thread is still in the list.
-            queue.idle.retain(|thread| thread.id() != me.id());
-        }
-        queue.jobs.pop_front()
+/// Waits for a job. `None` once the pool is closed and empty.
+fn next_job(queue: &Mutex<JobQueue>) -> Option<Job> {
+    let mut queue = queue.lock();
+    while queue.jobs.is_empty() && !queue.is_closed {
+        let me = thread::current();
+        queue.idle.push(me.clone());
+        MutexGuard::unlocked(&mut queue, thread::park);
+        // After a spurious wakeup the thread is still in the list.
+        queue.idle.retain(|thread| thread.id() != me.id());
     }
-
-    fn lock(&self) -> MutexGuard<'_, JobQueue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    queue.jobs.pop_front()
 }

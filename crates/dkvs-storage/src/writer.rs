@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use dkvs_metrics::Budget;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::condition::Condition;
@@ -44,14 +45,7 @@ const REMOVALS_MAX: usize = 1 << 16;
 const FRAME_CAPACITY_KEPT: usize = 1 << 20;
 
 /// The writer of an open store, or `None`. Once it is dropped, the threads finish their work and end.
-#[derive(Default)]
-pub(crate) struct SharedWriter(Mutex<Option<Writer>>);
-
-impl SharedWriter {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Writer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+pub(crate) type SharedWriter = Mutex<Option<Writer>>;
 
 pub(crate) struct Writer {
     pub(crate) segment: Arc<Segment>,

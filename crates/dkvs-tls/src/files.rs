@@ -154,7 +154,7 @@ MAoGCCqGSM49BAMCA0cAMEQCIFCYqQeDm2JGEwtDWEJRjho+sAozxTCwQwsh6ZN0
         std::fs::write(&paths[0], certificate).unwrap();
         std::fs::write(&paths[1], key).unwrap();
         let tls = Tls::read(&paths[0], &paths[1]).map_err(|error| error.to_string())?;
-        Ok(tls.present.0.read().unwrap().cert.len())
+        Ok(tls.present.0.read().cert.len())
     }
 
     #[test]

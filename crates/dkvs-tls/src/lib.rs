@@ -15,9 +15,10 @@ mod files;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use dkvs_core::causal::hlc::WallMs;
+use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -89,7 +90,7 @@ struct Present(RwLock<Arc<CertifiedKey>>);
 
 impl ResolvesServerCert for Present {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().unwrap_or_else(PoisonError::into_inner).clone())
+        Some(self.0.read().clone())
     }
 }
 
@@ -123,7 +124,7 @@ impl Tls {
     /// [`TlsError`] names the file. The previous certificate stays in use.
     pub fn read_again(&self) -> Result<(), TlsError> {
         let newer = self.files.read(self.acceptor.config().crypto_provider())?;
-        *self.present.0.write().unwrap_or_else(PoisonError::into_inner) = newer;
+        *self.present.0.write() = newer;
         Ok(())
     }
 
@@ -131,7 +132,7 @@ impl Tls {
     /// because a client may find a path around an expired intermediate.
     #[must_use]
     pub fn expires(&self) -> Option<WallMs> {
-        expiry::not_after(self.present.0.read().unwrap_or_else(PoisonError::into_inner).cert.first()?)
+        expiry::not_after(self.present.0.read().cert.first()?)
     }
 }
 
@@ -179,7 +180,7 @@ mod tests {
         fs::write(&private_key, first.signing_key.serialize_pem()).unwrap();
         let tls = read().unwrap();
 
-        let present = || tls.present.0.read().unwrap().cert[0].to_vec();
+        let present = || tls.present.0.read().cert[0].to_vec();
         fs::write(&certificate, second.cert.pem()).unwrap();
         assert!(tls.read_again().is_err());
         assert_eq!(present(), first.cert.der().to_vec());

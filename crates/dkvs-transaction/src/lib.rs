@@ -41,13 +41,14 @@ pub mod machine;
 pub mod procedure_limits;
 pub mod reply_budget;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dkvs_driver::Driver;
 use dkvs_driver::register::PageMemory;
-use dkvs_driver::{Driver, lock};
 use dkvs_metrics::LenEstimate;
+use parking_lot::Mutex;
 
 use self::backpressure::Backpressure;
 use self::forwarding::Routes;

@@ -17,6 +17,7 @@ use rand::rngs::StdRng;
 
 async fn open(store: &Arc<DiskStore>, is_original: bool) -> Rc<Replica> {
     let config = ReplicaConfig {
+        change_log_len_max: 4_096,
         durability: Durability::Memory,
         table_bytes_max: 1 << 20,
         change_bytes_max: 1 << 20,

@@ -5,7 +5,7 @@ use std::future::ready;
 use std::vec;
 
 use dkvs::Bytes;
-use dkvs::register::{Kind, STRING_LEN_MAX, Value};
+use dkvs::register::{Kind, STRING_LEN_MAX, Value, Versioned};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::{KeyRecord, WorkingCopy};
 use dkvs_driver::register::pages::download::Download;
@@ -51,7 +51,7 @@ impl<'a> OutgoingBundle<'a> {
         let Some(entry) = self.next_selected().await? else { return Ok(None) };
         let (name, record) = KeyRecord::decode(&entry).ok_or_else(malformed)?;
         let element_count = Download::element_count(&record.value);
-        let mut stored = Download::versioned(record.value, self.version.unwrap_or(0));
+        let mut stored = Versioned::new(record.value, self.version.unwrap_or(0));
         let value = match element_count {
             None => Fetched::Flat(stored),
             Some(count) if stored.kind == Kind::PAGED_STRING => {
@@ -129,7 +129,7 @@ pub(super) async fn download_key(
     value: Value,
 ) -> Result<Fetched<Outgoing>, Error> {
     if Download::element_count(&value).is_none() {
-        return Ok(Fetched::Flat(Download::versioned(value, 0)));
+        return Ok(Fetched::Flat(Versioned::new(value, 0)));
     }
     let register = cluster.client.driver().bundle(db);
     let read = async || {

@@ -5,11 +5,11 @@
 //! value is taken for expired. Registers need a majority. Without one the time stays unknown, values are written with
 //! their expiries as they are, and the servers judge them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dkvs::{Bytes, WallMs};
-use dkvs_driver::lock;
+use parking_lot::Mutex;
 
 use super::Cluster;
 use crate::error::{Error, is_transient};
@@ -40,14 +40,14 @@ impl Clock {
 
     /// One end of the reading, extrapolated to the present.
     fn now(&self, end: fn(Reading) -> WallMs) -> Option<WallMs> {
-        let reading = (*lock(&self.0))?;
+        let reading = (*self.0.lock())?;
         Some(
             end(reading).saturating_add(reading.arrived.elapsed().as_millis().try_into().unwrap_or(u64::MAX)),
         )
     }
 
     fn set(&self, reading: Reading) {
-        *lock(&self.0) = Some(reading);
+        *self.0.lock() = Some(reading);
     }
 }
 

@@ -10,10 +10,9 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::sync::Mutex;
 
 use dkvs_commands::EntryOrder;
-use dkvs_driver::lock;
+use parking_lot::Mutex;
 use tempfile::SpooledTempFile;
 
 /// The most bytes in a run. Sorting a run blocks the thread, and must take far less than ten seconds. After that long
@@ -216,7 +215,7 @@ impl Read for Run<'_> {
         let len = into
             .len()
             .min(usize::try_from(self.unread.end.saturating_sub(self.unread.start)).unwrap_or(usize::MAX));
-        let mut file = lock(self.file);
+        let mut file = self.file.lock();
         file.seek(SeekFrom::Start(self.unread.start))?;
         file.read_exact(&mut into[..len])?;
         self.unread.start += len as u64;

@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::io;
 use std::iter::from_fn;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dkvs::Bytes;
@@ -15,9 +15,9 @@ use dkvs::register::Value;
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_core::limits::KEY_LEN_MAX;
-use dkvs_driver::lock;
 use dkvs_resp::Reply;
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -87,13 +87,13 @@ impl Listener {
             let mut started = Some(started);
             let ended = runtime.block_on(listen_to_all(&topology, &shared, &mut started));
             if let Some(heard) = shared.upgrade() {
-                lock(&heard).failure = ended.err();
+                heard.lock().failure = ended.err();
             }
         };
         std::thread::Builder::new().name("listener".into()).spawn(run).map_err(no_thread)?;
         // A failure drops the sender, after it is recorded.
         let _has_started = has_started.await;
-        let failure = lock(&heard).failure.take();
+        let failure = heard.lock().failure.take();
         failure.map_or(Ok(Self(heard)), Err)
     }
 
@@ -101,7 +101,7 @@ impl Listener {
     /// connection is lost.
     pub(super) async fn take(&self, others: &[Bytes]) -> Result<Broadcast, Error> {
         self.catch_up().await?;
-        let (mut entries, count, is_complete) = lock(&self.0).take()?;
+        let (mut entries, count, is_complete) = self.0.lock().take()?;
         others.iter().try_for_each(|name| entries.push(&entry_of(name)))?;
         Ok(Broadcast { names: Names { entries: entries.finish()? }, is_complete, count })
     }
@@ -109,10 +109,10 @@ impl Listener {
     /// Waits until all changes so far are heard. Returns whether the next broadcast is still complete.
     pub(super) async fn catch_up(&self) -> Result<bool, Error> {
         let moment = Instant::now();
-        while !lock(&self.0).has_all_before(moment)? {
+        while !self.0.lock().has_all_before(moment)? {
             sleep(PING_PAUSE).await;
         }
-        Ok(!lock(&self.0).lacks_names)
+        Ok(!self.0.lock().lacks_names)
     }
 }
 
@@ -198,7 +198,7 @@ async fn listen(server: usize, redis: &Redis, heard: &Weak<Mutex<Heard>>) -> Res
         // Redis broadcasts at the end of its event loop's turn, so a change may follow the first pong, but not the
         // second.
         if let Some(last_sent) = last_sent.replace(sent) {
-            lock(&heard).as_of[server] = last_sent;
+            heard.lock().as_of[server] = last_sent;
         }
         sleep(PING_PAUSE).await;
     }
@@ -214,9 +214,9 @@ async fn read_until_pong(replies: &mut Replies<'_>, heard: &Mutex<Heard>) -> Res
         }
         // An invalidation has names, or a null after a flush. Any other push has a text there.
         match peer.expect::<Vec<Reply>>(message)?.pop() {
-            Some(Reply::Null) => lock(heard).lacks_names = true,
+            Some(Reply::Null) => heard.lock().lacks_names = true,
             Some(names @ Reply::Array(_)) => {
-                let mut heard = lock(heard);
+                let mut heard = heard.lock();
                 peer.parse::<Vec<Bytes>>(names)?.into_iter().try_for_each(|name| heard.add(name))?;
             }
             Some(_) | None => {}

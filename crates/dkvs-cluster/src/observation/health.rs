@@ -3,7 +3,7 @@
 //! ```text
 //!   exclusion, store, age of the commit,  ──> Facts ──judge──> Health ──┬─> the log, at each change of state
 //!   free space, certificate, TCP probes                                 ├─> replies: status, top, the live page
-//!                                                                       └─> Published: probes and metrics
+//!                                                                       └─> Findings: probes and metrics
 //! ```
 //! The state is computed once a second and on each query, without waiting for the disk or a peer.
 //!
@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
@@ -34,6 +34,7 @@ use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::Ask;
 use dkvs_storage::StoreError;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::config::ServerConfig;
@@ -63,9 +64,6 @@ const NAMED_MAX: usize = 3;
 
 /// The latest findings, readable from any thread. They survive ring changes.
 #[derive(Debug, Default)]
-pub(crate) struct Published(Mutex<Findings>);
-
-#[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) health: Health,
     pub(crate) certificate_expires: Option<WallMs>,
@@ -74,27 +72,17 @@ pub(crate) struct Findings {
     /// know yet, or have a worse state.
     pub(crate) is_unsure: bool,
     /// Servers that answered by UDP and not by TCP when they were last probed.
-    tcp_blocked: BTreeSet<ServerName>,
+    pub(crate) tcp_blocked: BTreeSet<ServerName>,
     /// The oldest long step of the Redis front end, if it is overdue: a command or script so large that other clients
     /// of its key or bundle wait for it.
     long_step: Option<LongStepReport>,
-}
-
-impl Published {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Findings> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn is_tcp_blocked(&self, server: &ServerName) -> bool {
-        self.lock().tcp_blocked.contains(server)
-    }
 }
 
 pub(crate) struct Monitor {
     pub(crate) owners: Rc<Owners>,
     pub(crate) config: Rc<ServerConfig>,
     pub(crate) registers: Rc<Registers>,
-    pub(crate) published: Arc<Published>,
+    pub(crate) published: Arc<Mutex<Findings>>,
     pub(crate) cluster_clock: Arc<ClusterClock>,
 }
 
@@ -219,7 +207,7 @@ impl Monitor {
         let visited = pass.and_then(|pass| peers.successors().nth(pass % peers.ring.servers().len()));
         let is_due = |&server: &_| {
             peers.work(server).has_failed_to_connect.take()
-                || self.published.is_tcp_blocked(peers.name(server))
+                || self.published.lock().tcp_blocked.contains(peers.name(server))
                 || pass.is_some() && peers.is_neighbor(server)
                 || Some(server) == visited
         };

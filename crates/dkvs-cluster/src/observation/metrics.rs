@@ -12,10 +12,11 @@ use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::health::Health;
 use dkvs_replica::{CommitTimes, Replica};
 use dkvs_storage::Usage;
+use parking_lot::Mutex;
 
 use crate::background::eviction::metrics::EvictionMetrics;
 use crate::membership::metrics::MembershipMetrics;
-use crate::observation::health::Published;
+use crate::observation::health::Findings;
 use crate::requests::register::metrics::RegisterMetrics;
 use crate::requests::watch::budgets::WatchBudgets;
 use crate::shared::cluster_clock::ClusterClock;
@@ -28,7 +29,7 @@ const FRONT_END: &str = "dkvs";
 pub struct Metrics {
     pub(crate) requests: Arc<Requests>,
     pub(crate) busy_keys: Arc<BusyKeys>,
-    pub(crate) health: Arc<Published>,
+    pub(crate) health: Arc<Mutex<Findings>>,
     pub(crate) registers: Arc<RegisterMetrics>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) watches: WatchBudgets,

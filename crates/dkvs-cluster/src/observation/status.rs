@@ -207,7 +207,7 @@ impl Status {
         let Owners { peers, replica, .. } = &*self.owners;
         let mut view = peers.view_of(server);
         // A failed connection is reported only while the monitor's TCP probes fail too.
-        if self.metrics.health.is_tcp_blocked(peers.name(server)) {
+        if self.metrics.health.lock().tcp_blocked.contains(peers.name(server)) {
             view = view.shown(peers.now());
         }
         let pair = self.anti_entropy.with(server);

@@ -14,7 +14,6 @@ use dkvs_replica::Replica;
 use tokio::time::Instant;
 
 /// A [`Responder`] that also records the request's outcome and latency.
-#[derive(Debug)]
 pub(crate) struct ClientReply {
     reply: Responder,
     requests: Arc<Requests>,

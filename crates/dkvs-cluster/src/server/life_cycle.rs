@@ -99,7 +99,6 @@ impl Server {
         let initial_keys = replica_config.given.len() as u64;
         let identity_random = StdRng::seed_from_u64(random.next_u64());
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
-        replica.limit_change_log(config.change_log_len_max);
         check_registers(&replica, &view)?;
         let group_commit = spawn_local(replica.clone().commit_changes().boxed_local()).abort_handle();
         store_initial_keys(&replica, initial).await?;

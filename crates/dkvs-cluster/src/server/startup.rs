@@ -52,6 +52,7 @@ pub(super) fn replica_config(
     let members = view.servers().map_err(invalid)?;
     let others = listed.iter().chain(&members).filter(|entry| entry.name != listed[config.me].name);
     Ok(ReplicaConfig {
+        change_log_len_max: config.change_log_len_max,
         durability: config.durability,
         table_bytes_max: config.table_bytes_max,
         change_bytes_max: config.change_bytes_max,

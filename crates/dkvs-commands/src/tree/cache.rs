@@ -3,9 +3,10 @@
 //! An id names the same bytes for ever, so the cache needs no invalidation. A cached page does not prove that any disk
 //! has it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use dkvs_proto::page::{Page, PageId};
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
 use rustc_hash::FxBuildHasher;
@@ -40,18 +41,18 @@ impl PageCache {
     /// The bytes that the cached pages use.
     #[must_use]
     pub fn used_len(&self) -> usize {
-        usize::try_from(self.lock().weight()).unwrap_or(usize::MAX)
+        usize::try_from(self.0.lock().weight()).unwrap_or(usize::MAX)
     }
 
     /// Finds a page without marking it as used.
     #[must_use]
     pub fn peek(&self, id: PageId) -> Option<Page> {
-        self.lock().peek(&id).cloned()
+        self.0.lock().peek(&id).cloned()
     }
 
     /// Adds pages, and evicts others if necessary.
     pub fn insert(&self, pages: &[Page]) {
-        let mut cache = self.lock();
+        let mut cache = self.0.lock();
         for page in pages {
             cache.insert(page.id(), page.clone());
         }
@@ -59,20 +60,16 @@ impl PageCache {
 
     /// Drops pages that nobody will need again.
     pub fn remove(&self, ids: &[PageId]) {
-        let mut cache = self.lock();
+        let mut cache = self.0.lock();
         for id in ids {
             cache.remove(id);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Cache<PageId, Page, ByLen, FxBuildHasher>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl PageSource for PageCache {
     fn page(&self, id: PageId) -> Option<Page> {
-        self.lock().get(&id).cloned()
+        self.0.lock().get(&id).cloned()
     }
 }
 

@@ -21,15 +21,13 @@
 
 pub mod cut;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_net::STALL_GRACE;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-
-use crate::lock;
 
 /// The time in which a connection notices a close that has arrived, or that follows a retransmitted request.
 pub const GRACE: Duration = STALL_GRACE;
@@ -127,7 +125,7 @@ impl Absences {
     /// Whether the process is cut off now.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        lock(&self.state).cut_since.is_some()
+        self.state.lock().cut_since.is_some()
     }
 
     /// The clearance of a write that its client's server has read at `arrived`.
@@ -198,7 +196,7 @@ impl Absences {
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) -> Option<Absence> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let waits_end = |state: &State| state.latest.map(|absence| absence.waits_end);
         let before = waits_end(&state);
         change(&mut state);

@@ -7,7 +7,7 @@ pub mod config;
 mod connect;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dkvs_core::causal::record::OpId;
@@ -25,6 +25,7 @@ use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
 use futures::FutureExt;
 use futures::future::{Either, ready};
+use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use smallvec::SmallVec;
@@ -34,7 +35,6 @@ use crate::absence::Absences;
 use crate::driver::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::key_rules::check_key;
-use crate::lock;
 use crate::read::batching::Batching;
 use crate::read::cache::{ReadCache, ReadCacheConfig};
 use crate::read::hedge_budget::HedgeBudget;
@@ -256,7 +256,7 @@ impl Driver {
         levels.extend(self.inner.read_window.levels(["reads", "waiting_reads"]));
         levels.extend(self.inner.write_window.levels(["writes", "waiting_writes"]));
         levels.push(self.inner.watching.watchers.level("watchers"));
-        levels.extend(self.read_cache().map(|cache| lock(cache).level()));
+        levels.extend(self.read_cache().map(|cache| cache.lock().level()));
         levels
     }
 
@@ -279,22 +279,22 @@ impl Driver {
 
     /// The latest snapshot. An operation takes a fresh one for each attempt.
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.snapshot.read().clone()
     }
 
     pub(crate) fn replace_snapshot(&self, mut next: Snapshot) {
         next.home.follow(&next.ring, &self.local_servers(&next));
-        let mut snapshot = self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner);
+        let mut snapshot = self.inner.snapshot.write();
         *snapshot = Arc::new(next);
         if let Some(cache) = self.read_cache() {
-            lock(cache).follow(snapshot.clone());
+            cache.lock().follow(snapshot.clone());
         }
     }
 
     /// Gives this client and its clones a read cache, unless they have one.
     pub fn enable_read_cache(&self, config: ReadCacheConfig) {
         // The read lock is held until the cache exists, so that the cache misses no replacement of the snapshot.
-        let snapshot = self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner);
+        let snapshot = self.inner.snapshot.read();
         let cache = || ReadCache::new(config, self.inner.read_cache_seed, snapshot.clone());
         self.inner.read_cache.get_or_init(|| Arc::new(Mutex::new(cache())));
     }

@@ -1,11 +1,11 @@
 //! The metrics of a front end's read caches. Each thread of a front end has its own cache.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use dkvs_metrics::{Metric, Value, to_f64};
+use parking_lot::Mutex;
 
 use crate::driver::Driver;
-use crate::lock;
 use crate::read::cache::ReadCache;
 
 /// Sums the metrics of several clients' caches. It holds only weak references to them.
@@ -15,7 +15,7 @@ pub struct ReadCacheMetrics(Mutex<Vec<Weak<Mutex<ReadCache>>>>);
 impl ReadCacheMetrics {
     /// Includes this client's cache in the sums.
     pub fn add(&self, driver: &Driver) {
-        lock(&self.0).extend(driver.read_cache().map(Arc::downgrade));
+        self.0.lock().extend(driver.read_cache().map(Arc::downgrade));
     }
 
     /// How many reads the caches have answered.
@@ -35,6 +35,6 @@ impl ReadCacheMetrics {
     }
 
     fn sum(&self, count: fn(&ReadCache) -> u64) -> u64 {
-        lock(&self.0).iter().filter_map(Weak::upgrade).map(|cache| count(&lock(&cache))).sum()
+        self.0.lock().iter().filter_map(Weak::upgrade).map(|cache| count(&cache.lock())).sum()
     }
 }

@@ -4,13 +4,11 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use smallvec::SmallVec;
-
-use crate::lock;
 
 /// The most keys in a batch. With several batches, the client uses the results of one while servers work on the next.
 pub const BATCH_KEYS_MAX: usize = 112;
@@ -44,7 +42,7 @@ impl<T: PartialEq, W> Coalescer<T, W> {
     /// [`Coalescer::take`].
     #[must_use]
     pub fn add(&self, key: &Bytes, options: T, waiter: W) -> bool {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let is_first = open.is_empty();
         let fits = |batch: &Batch<T, W>| batch.options == options && batch.keys.len() < BATCH_KEYS_MAX;
         let found = open.iter().rposition(fits).unwrap_or_else(|| {
@@ -71,7 +69,7 @@ impl<T: PartialEq, W> Coalescer<T, W> {
     /// Takes out all batches, to send them.
     pub fn take(&self) -> Vec<Batch<T, W>> {
         self.generation.fetch_add(1, Ordering::Relaxed);
-        std::mem::take(&mut *lock(&self.open))
+        std::mem::take(&mut *self.open.lock())
     }
 
     /// A counter that changes when a batch fills up or is sent. Reads of a key that begin in the same generation get

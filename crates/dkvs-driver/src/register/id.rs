@@ -5,17 +5,17 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hasher};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{COMMIT_FLAG, Stamp};
 use dkvs_proto::page::PageIds;
+use parking_lot::Mutex;
 
 use super::shared::Numbers;
 use crate::driver::Driver;
 use crate::error::Error;
-use crate::lock;
 
 /// The bit that is set in the sequence number of an [`OperationId`]. The client never acknowledges such ids, so
 /// registers keep listing them.
@@ -63,7 +63,7 @@ pub struct PendingChange {
 
 impl Drop for PendingChange {
     fn drop(&mut self) {
-        lock(&self.numbers).waiting.remove(&self.entry);
+        self.numbers.lock().waiting.remove(&self.entry);
     }
 }
 
@@ -71,7 +71,7 @@ impl Driver {
     /// A new id, which is remembered as unused.
     #[must_use]
     pub fn operation_id(&self) -> OperationId {
-        let mut numbers = lock(&self.registers().numbers);
+        let mut numbers = self.registers().numbers.lock();
         numbers.last += 1;
         let sequence = NAMED | numbers.last;
         if numbers.unused.len() >= UNUSED_MAX {
@@ -84,7 +84,7 @@ impl Driver {
     /// A unique id for a place in a lock's queue, or for an upload. It builds on the client's random id, so other
     /// clients get different ones.
     pub fn unique_id(&self) -> u64 {
-        let mut numbers = lock(&self.registers().numbers);
+        let mut numbers = self.registers().numbers.lock();
         numbers.last += 1;
         self.id().wrapping_add(numbers.last)
     }
@@ -99,13 +99,13 @@ impl Driver {
 
     /// Whether a change with this id may have been sent before.
     pub fn is_used(&self, OperationId { op, .. }: OperationId) -> bool {
-        op.client != self.id() || !lock(&self.registers().numbers).unused.contains(&op.sequence)
+        op.client != self.id() || !self.registers().numbers.lock().unused.contains(&op.sequence)
     }
 
     /// The stamp of a change of the register `name` that begins now.
     pub fn stamp(&self, name: &[u8], id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
         let Some(OperationId { op, sent_ms }) = id else { return self.next_stamp(name, self.id(), 0) };
-        let is_first = op.client == self.id() && lock(&self.registers().numbers).unused.remove(&op.sequence);
+        let is_first = op.client == self.id() && self.registers().numbers.lock().unused.remove(&op.sequence);
         (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None)
     }
 
@@ -117,7 +117,7 @@ impl Driver {
 
     fn next_stamp(&self, name: &[u8], client: u64, flag: u64) -> (Stamp, Option<PendingChange>) {
         let shared = &self.registers().numbers;
-        let mut numbers = lock(shared);
+        let mut numbers = shared.lock();
         numbers.last += 1;
         let op = OpId { client, sequence: flag | numbers.last };
         let series = series_of(name, client);

@@ -16,7 +16,6 @@ use super::early::until_dropped;
 use super::shared::{Destination, Patience, ProposerAnswer, WaitingChange};
 use crate::driver::Driver;
 use crate::error::QuorumKind;
-use crate::lock;
 use crate::routing::failover::with_most_left;
 
 /// The most changes in one message, so that its answer fits a datagram.
@@ -51,7 +50,7 @@ impl Driver {
         let is_local = self.local_servers(&to.snapshot).contains(&to.owner);
         let capacity = if is_local { Capacity::UNLIMITED } else { self.endpoint().batch_capacity() };
         let (caller, answer) = oneshot::channel();
-        let mut open = lock(&self.registers().messages);
+        let mut open = self.registers().messages.lock();
         let is_first = open.is_empty();
         open.add(
             to,
@@ -61,7 +60,7 @@ impl Driver {
         );
         drop(open);
         if is_first {
-            let take = |driver: &Self| std::mem::take(&mut *lock(&driver.registers().messages));
+            let take = |driver: &Self| std::mem::take(&mut *driver.registers().messages.lock());
             self.send_soon(QuorumKind::Write, take, Self::send_message);
         }
         answer

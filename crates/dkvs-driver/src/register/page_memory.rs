@@ -2,13 +2,14 @@
 //! bundles.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dkvs_commands::transaction::LogCache;
 use dkvs_commands::tree::{PageCache, PageLimits};
 use dkvs_metrics::Budget;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::page::PageId;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// The most background fetches at once. The limit is low, because they are wasted if collections do not fit the cache.

@@ -33,7 +33,6 @@ use super::{Decided, RegisterDriver, nonsense};
 use crate::driver::silent;
 use crate::error::{Error, ErrorKind, OwnerReport, QuorumKind};
 use crate::failure_reason::FailureReason;
-use crate::lock;
 use crate::read::order::Owners;
 use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::progress::OVERLOAD_PAUSE;
@@ -134,7 +133,7 @@ impl RegisterDriver {
     }
 
     fn route(&self, snapshot: Arc<Snapshot>, hint: Option<ProposerHint>) -> Route {
-        let mut unreachable = lock(&self.driver.registers().unreachable);
+        let mut unreachable = self.driver.registers().unreachable.lock();
         unreachable.take_if(|(_, until)| *until <= Instant::now());
         let passed_over =
             unreachable.iter().filter_map(|(name, _)| snapshot.ring.servers().position(name)).collect();

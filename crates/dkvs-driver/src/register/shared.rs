@@ -2,7 +2,7 @@
 //! changes.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,12 +14,12 @@ use dkvs_metrics::LenEstimate;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_net::{CallError, Extension, Packer};
 use dkvs_proto::message::register::{Held, Order, Outcome};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::page_memory::PageMemory;
 use super::usual_time::UsualTime;
-use crate::lock;
 use crate::read::coalesce::Coalescer;
 use crate::routing::snapshot::Snapshot;
 
@@ -130,6 +130,6 @@ impl Default for Shared {
 impl Shared {
     /// Passes over an owner for a while, even if the others still take it for the proposer.
     pub(crate) fn skip(&self, owner: ServerName) {
-        *lock(&self.unreachable) = Some((owner, Instant::now() + UNREACHABLE_FOR));
+        *self.unreachable.lock() = Some((owner, Instant::now() + UNREACHABLE_FOR));
     }
 }

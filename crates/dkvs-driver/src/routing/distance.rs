@@ -7,16 +7,14 @@
 //! Far servers get few requests, so they are probed again in the background: soon at first, and then ever more rarely.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Backoff;
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::Instant;
-
-use crate::lock;
 
 /// Shorter round trips, and smaller differences, are ignored. Within a datacenter they reflect load, not distance.
 pub(crate) const NEAR: Duration = Duration::from_millis(10);
@@ -46,7 +44,7 @@ impl Distances {
     /// A copy for another ring. `index` maps each server to its index there.
     pub(crate) fn moved(&self, index: impl Fn(ServerIndex) -> Option<ServerIndex>) -> Self {
         let still = |(&server, &measured): (&ServerIndex, &Measured)| Some((index(server)?, measured));
-        let measured = lock(&self.measured).iter().filter_map(still).collect();
+        let measured = self.measured.lock().iter().filter_map(still).collect();
         Self { measured: Mutex::new(measured), has_far: self.has_far().into() }
     }
 
@@ -55,7 +53,7 @@ impl Distances {
         if !self.has_far() {
             return Duration::ZERO;
         }
-        lock(&self.measured).get(&server).map_or(Duration::ZERO, |it| it.round_trip)
+        self.measured.lock().get(&server).map_or(Duration::ZERO, |it| it.round_trip)
     }
 
     /// Sorts by distance. Servers that are about equally far keep their order.
@@ -63,7 +61,7 @@ impl Distances {
         if !self.has_far() {
             return;
         }
-        let measured = lock(&self.measured);
+        let measured = self.measured.lock();
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let distance = |server| measured.get(&server).map_or(0, |it| micros(it.round_trip));
         let mut ranked: SmallVec<[_; 8]> = servers.iter().map(|&server| (distance(server), server)).collect();
@@ -81,7 +79,7 @@ impl Distances {
     }
 
     pub(crate) fn far(&self) -> Vec<(ServerIndex, Measured)> {
-        let measured = lock(&self.measured);
+        let measured = self.measured.lock();
         measured
             .iter()
             .filter(|(_, it)| !it.round_trip.is_zero())
@@ -91,7 +89,7 @@ impl Distances {
 
     /// Claims a measurement if one is due, and returns the distance so far.
     pub(crate) fn begin(&self, server: ServerIndex, now: Instant) -> Option<Duration> {
-        let mut measured = lock(&self.measured);
+        let mut measured = self.measured.lock();
         let it = measured.entry(server).or_insert(Measured {
             round_trip: Duration::ZERO,
             due: now,
@@ -107,7 +105,7 @@ impl Distances {
 
     /// Ends a measurement. `None` leaves the distance as it is.
     pub(crate) fn end(&self, server: ServerIndex, round_trip: Option<Duration>, now: Instant) {
-        let mut measured = lock(&self.measured);
+        let mut measured = self.measured.lock();
         let Some(it) = measured.get_mut(&server) else { return };
         let round_trip =
             round_trip.map_or(it.round_trip, |took| if took < NEAR { Duration::ZERO } else { took });

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::membership::view::View;
@@ -23,10 +23,10 @@ use dkvs_metrics::{Gauge, Level};
 use dkvs_net::{Addresses, STOP_NOTICE};
 use dkvs_proto::message::admin::{RingReport, ScopedDefaults};
 use dkvs_proto::message::client as wire;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::error::{Error, OwnerReport, StandIn, no_server};
-use crate::lock;
 use crate::routing::distance::Distances;
 use crate::routing::home::Home;
 
@@ -164,7 +164,7 @@ impl Snapshot {
         let addresses = self.addresses.follow(before, now);
         let still =
             |(server, until): (&ServerIndex, &Instant)| Some((now.position(&before[*server].name)?, *until));
-        let suspects = lock(&self.suspects).iter().filter_map(still).collect();
+        let suspects = self.suspects.lock().iter().filter_map(still).collect();
         let distances = Arc::new(self.distances.moved(|server| now.position(&before[server].name)));
         Self {
             suspects: Mutex::new(suspects),
@@ -194,7 +194,7 @@ impl Snapshot {
 
     /// The same cluster for a client with another home.
     pub(crate) fn with_home(&self, home: Home) -> Self {
-        let suspects = Mutex::new(lock(&self.suspects).clone());
+        let suspects = Mutex::new(self.suspects.lock().clone());
         Self { home, suspects, distances: self.distances.clone(), ..self.at(self.addresses.clone()) }
     }
 
@@ -359,7 +359,7 @@ impl Snapshot {
     }
 
     pub(crate) fn is_slow(&self, server: ServerIndex, overdue: &[SocketAddr]) -> bool {
-        lock(&self.suspects).contains_key(&server)
+        self.suspects.lock().contains_key(&server)
             || self.address_of(server).is_ok_and(|to| overdue.contains(&to))
     }
 
@@ -374,7 +374,7 @@ impl Snapshot {
 
     /// Moves the servers that have recently failed to the end.
     pub fn suspects_last(&self, servers: &mut [ServerIndex]) {
-        let mut suspects = lock(&self.suspects);
+        let mut suspects = self.suspects.lock();
         if !suspects.is_empty() {
             let now = Instant::now();
             suspects.retain(|_, until| now < *until);
@@ -394,26 +394,26 @@ impl Snapshot {
     }
 
     fn suspect_for(&self, server: ServerIndex, time: Duration) {
-        lock(&self.answered).remove(&server);
-        let mut suspects = lock(&self.suspects);
+        self.answered.lock().remove(&server);
+        let mut suspects = self.suspects.lock();
         suspects.insert(server, Instant::now() + time);
         self.suspects_gauge.set(suspects.len());
     }
 
     /// Clears the suspicion of a server that has answered.
     pub(crate) fn trust(&self, server: ServerIndex) {
-        lock(&self.suspects).remove(&server);
+        self.suspects.lock().remove(&server);
     }
 
     /// Records the answer to an edit or a ping. A server keeps answering for `STOP_NOTICE` after such a request
     /// arrives. The arrival time is unknown here, so the earlier time `sent` is used.
     pub(crate) fn note_answered(&self, server: ServerIndex, sent: Instant) {
-        lock(&self.answered).entry(server).and_modify(|at| *at = sent.max(*at)).or_insert(sent);
+        self.answered.lock().entry(server).and_modify(|at| *at = sent.max(*at)).or_insert(sent);
     }
 
     /// Whether the server has answered within `STOP_NOTICE`. If so, it cannot have shut down cleanly since.
     pub(crate) fn has_answered_lately(&self, server: ServerIndex) -> bool {
-        lock(&self.answered).get(&server).is_some_and(|at| at.elapsed() < STOP_NOTICE)
+        self.answered.lock().get(&server).is_some_and(|at| at.elapsed() < STOP_NOTICE)
     }
 
     pub(crate) fn suspects_level(&self) -> Level {

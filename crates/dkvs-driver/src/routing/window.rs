@@ -19,17 +19,17 @@
 //! callers bound the queue.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_metrics::{Gauge, Level};
 use dkvs_net::{Answered, CallError, others_first};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::error::{Error, ErrorKind, QuorumKind, QuorumReport, no_server};
-use crate::lock;
 
 /// An operation queues for at most `1 / WAIT_SHARE` of its timeout. The servers need the rest.
 const WAIT_SHARE: u32 = 2;
@@ -128,12 +128,12 @@ impl Window {
     }
 
     pub(crate) fn wait_for_progress(&self) {
-        lock(&self.state).waits_for_progress = true;
+        self.state.lock().waits_for_progress = true;
     }
 
     /// The levels of operations in flight and in the queue.
     pub(crate) fn levels(&self, [taken, waiting]: [&'static str; 2]) -> [Level; 2] {
-        self.measure(&lock(&self.state));
+        self.measure(&self.state.lock());
         [self.taken.level(taken), self.waiting.level(waiting)]
     }
 
@@ -167,7 +167,7 @@ impl Window {
     }
 
     pub(crate) fn shrink(&self) {
-        lock(&self.state).shrink(Instant::now());
+        self.state.lock().shrink(Instant::now());
     }
 
     fn permit(self: &Arc<Self>, start: Instant, is_only: bool) -> WindowPermit {
@@ -175,7 +175,7 @@ impl Window {
     }
 
     fn try_enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Entered {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.forget_busy(now);
         if state.queue.is_empty() && state.has_capacity() {
             state.taken += 1;
@@ -201,7 +201,7 @@ impl Window {
 
     /// Releases a slot and admits queued operations.
     fn leave(self: &Arc<Self>, has_failed: bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if has_failed {
             state.failing_since.get_or_insert_with(Instant::now);
         } else {
@@ -219,7 +219,7 @@ impl Window {
             // The woken operation may need the lock.
             drop(state);
             let unwanted = next.admit.send(self.permit(start, false)).err();
-            state = lock(&self.state);
+            state = self.state.lock();
             // The caller has given up. The slot is released here, because dropping the permit as it is would call
             // `admit` again, and so recurse once for each such operation.
             if let Some(mut permit) = unwanted {
@@ -233,7 +233,7 @@ impl Window {
     async fn watch(self: Arc<Self>) {
         loop {
             sleep(TICK).await;
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let late = state.take_late(Instant::now());
             let is_watched = !state.queue.is_empty();
             state.is_watched = is_watched;
@@ -346,7 +346,7 @@ mod tests {
         for number in 1..=operations {
             permits.extend(take_all(window));
             if number % nth == 0 {
-                lock(&window.state).shrink(Instant::now());
+                window.state.lock().shrink(Instant::now());
             }
             permits.pop();
         }
@@ -391,7 +391,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_small_window_opens_again_though_its_operations_hang() {
         let window = Window::new(100).unwrap();
-        lock(&window.state).shrink(Instant::now());
+        window.state.lock().shrink(Instant::now());
         let _hanging = take_all(&window);
         assert!(window.enter(Instant::now(), 20 * TIMEOUT).await.is_ok());
     }

@@ -24,7 +24,6 @@ use super::state::{KeyState, State, agree, version_of};
 use crate::driver::Driver;
 use crate::error::Error;
 use crate::failure_reason::FailureReason;
-use crate::lock;
 use crate::routing::snapshot::Snapshot;
 
 /// After one owner's notice, the feed waits this long for the others to report the same state, before it reads the key.
@@ -99,8 +98,8 @@ impl FeedTask {
 
     /// Leaves the registry once no watcher is left. Returns whether it has left.
     fn leave_if_unwatched(&mut self) -> bool {
-        let mut registry = lock(&self.driver.inner.watching.registry);
-        let status = lock(&self.feed.status);
+        let mut registry = self.driver.inner.watching.registry.lock();
+        let status = self.feed.status.lock();
         let linger =
             if self.feed.topic.is_reply_only() || status.outage.is_some() { Duration::ZERO } else { LINGER };
         if status.watchers > 0 {
@@ -122,7 +121,7 @@ impl FeedTask {
 
     /// Adopts the state that the notices report, and decides when to read.
     fn take_notices(&mut self) {
-        let status = &mut *lock(&self.feed.status);
+        let status = &mut *self.feed.status.lock();
         if std::mem::take(&mut status.has_new_notices) && status.failure.is_none() {
             self.backoff = None;
         }
@@ -163,7 +162,7 @@ impl FeedTask {
 
     async fn read(&mut self) {
         let current = {
-            let mut status = lock(&self.feed.status);
+            let mut status = self.feed.status.lock();
             status.reads_begun += 1;
             status.is_read_wanted = false;
             status.current.clone()
@@ -177,7 +176,7 @@ impl FeedTask {
             read =
                 Err(Error::Connect { server: "the cluster".into(), reason: FailureReason::ClusterReplaced });
         }
-        let status = &mut *lock(&self.feed.status);
+        let status = &mut *self.feed.status.lock();
         status.reads_ended += 1;
         status.failure = read.as_ref().err().cloned().map(Box::new);
         if read.is_err() {

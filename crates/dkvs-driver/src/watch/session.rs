@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::shared::{Feed, Owner, SessionKeys};
 use crate::driver::Driver;
 use crate::error::QuorumKind;
-use crate::lock;
 
 /// A session ends if its owner is silent for this long, or for the client's timeout if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
@@ -59,7 +58,7 @@ enum SessionEnd {
 
 impl Registration {
     pub(super) fn new(driver: &Driver, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
-        let mut registry = lock(&driver.inner.watching.registry);
+        let mut registry = driver.inner.watching.registry.lock();
         let id = registry.next_id();
         for &server in &owners {
             let keys = registry.sessions.entry((ring, server)).or_insert_with(|| {
@@ -82,11 +81,11 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut registry = lock(&self.driver.inner.watching.registry);
+        let mut registry = self.driver.inner.watching.registry.lock();
         for &server in &self.owners {
             let Some(keys) = registry.sessions.get_mut(&(self.ring, server)) else { continue };
             if let Some(feed) = keys.feeds.remove(&self.id) {
-                lock(&feed.status).notices.clear();
+                feed.status.lock().notices.clear();
             }
             // The owner knows only the keys that were sent to it.
             if self.id < keys.unsent {
@@ -118,7 +117,7 @@ impl Session {
                 self.backoff.grow();
             }
             if let Entry::Occupied(keys) =
-                lock(&self.driver.inner.watching.registry).sessions.entry(self.owner)
+                self.driver.inner.watching.registry.lock().sessions.entry(self.owner)
                 && keys.get().feeds.is_empty()
             {
                 return drop(keys.remove());
@@ -129,7 +128,7 @@ impl Session {
     /// Runs one session at the owner.
     async fn exchange(&mut self) -> SessionEnd {
         let (ring, owner) = self.owner;
-        let session = lock(&self.driver.inner.watching.registry).next_id();
+        let session = self.driver.inner.watching.registry.lock().next_id();
         let mut last = Watch {
             ring,
             owner,
@@ -236,7 +235,7 @@ impl Session {
     }
 
     fn with_keys<A>(&self, work: impl FnOnce(&mut SessionKeys) -> A) -> A {
-        let mut registry = lock(&self.driver.inner.watching.registry);
+        let mut registry = self.driver.inner.watching.registry.lock();
         work(registry.sessions.get_mut(&self.owner).expect("only its task removes a session"))
     }
 }

@@ -4,17 +4,17 @@
 //! Lock order: the `Registry` is always locked first.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Budget;
 use dkvs_proto::message::watch::{Interest, Notice};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use super::state::State;
 use crate::error::Error;
-use crate::lock;
 use crate::routing::snapshot::Chosen;
 
 const WATCHERS_MAX: usize = 131_072;
@@ -112,7 +112,7 @@ impl Topic {
 impl Feed {
     /// Records an owner's notice. `None` means that the session with that owner is lost.
     pub(super) fn hear(&self, owner: ServerIndex, notice: Option<Notice>) {
-        let mut status = lock(&self.status);
+        let mut status = self.status.lock();
         status.has_new_notices |= notice.is_some();
         status.notices.retain(|(other, _)| *other != owner);
         status.notices.extend(notice.map(|notice| (owner, notice)));

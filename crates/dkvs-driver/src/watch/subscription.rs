@@ -1,8 +1,9 @@
 //! One watcher's subscription to a *feed*, the task that follows a key for all its watchers.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dkvs_metrics::Permit;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::feed::FeedTask;
@@ -10,7 +11,6 @@ use super::shared::{Feed, FeedStatus, Topic};
 use super::state::State;
 use crate::driver::Driver;
 use crate::error::{Error, too_many_waiters};
-use crate::lock;
 
 /// One watcher's share of a feed.
 pub struct Subscription {
@@ -25,7 +25,7 @@ impl Driver {
     /// fresh one.
     pub fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {
         let _permit = self.inner.watching.watchers.try_take(1).ok_or_else(|| too_many_waiters("the key"))?;
-        let mut registry = lock(&self.inner.watching.registry);
+        let mut registry = self.inner.watching.registry.lock();
         let feed = registry.feeds.entry(topic.clone()).or_insert_with(|| {
             let status = Mutex::new(FeedStatus { current: known.map(Arc::new), ..FeedStatus::default() });
             let feed =
@@ -33,7 +33,7 @@ impl Driver {
             self.spawn(FeedTask::new(self.clone(), feed.clone()).run());
             feed
         });
-        let mut status = lock(&feed.status);
+        let mut status = feed.status.lock();
         status.watchers += 1;
         if status.watchers == 1 {
             feed.work.notify_one();
@@ -45,13 +45,13 @@ impl Driver {
 impl Subscription {
     /// The feed's state, which may be a moment old.
     pub(crate) fn current(&self) -> Option<Arc<State>> {
-        lock(&self.feed.status).current.clone()
+        self.feed.status.lock().current.clone()
     }
 
     /// The state after a read that begins now. Concurrent callers share it.
     pub(crate) async fn fresh(&self) -> Result<Arc<State>, Error> {
         let begun = {
-            let mut status = lock(&self.feed.status);
+            let mut status = self.feed.status.lock();
             status.is_read_wanted = true;
             status.reads_begun
         };
@@ -82,7 +82,7 @@ impl Subscription {
     async fn until<A>(&self, find: impl Fn(&FeedStatus) -> Option<A>) -> A {
         loop {
             let news = self.feed.news.notified();
-            if let Some(found) = find(&lock(&self.feed.status)) {
+            if let Some(found) = find(&self.feed.status.lock()) {
                 return found;
             }
             news.await;
@@ -92,7 +92,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut status = lock(&self.feed.status);
+        let mut status = self.feed.status.lock();
         status.watchers -= 1;
         if status.watchers == 0 {
             self.feed.work.notify_one();

@@ -4,16 +4,16 @@
 //! of a container for half a minute after it has moved.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
 use dkvs_core::ring::servers::ServerName;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Resolver;
-use crate::lock;
 
 /// Minimum interval between lookups of one name.
 pub(super) const PAUSE: Duration = Duration::from_secs(3);
@@ -49,7 +49,7 @@ impl HostName {
     }
 
     pub(super) fn current(&self) -> Result<SocketAddr, Arc<io::Error>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         match state.stale {
             None => state.resolved.clone(),
             Some(Stale::Moved(address)) => Ok(address),
@@ -58,12 +58,12 @@ impl HostName {
     }
 
     pub(super) fn stale_address(&self) -> Option<SocketAddr> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.stale.and(state.resolved.clone().ok())
     }
 
     pub(super) fn note_found_at(&self, address: SocketAddr) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_as_resolved = state.resolved.as_ref().ok() == Some(&address);
         let stale = if is_as_resolved { None } else { Some(Stale::Moved(address)) };
         if std::mem::replace(&mut state.stale, stale) != stale && stale.is_some() {
@@ -73,14 +73,14 @@ impl HostName {
 
     pub(super) fn note_address_taken(&self, address: SocketAddr) {
         if self.current().ok() == Some(address) {
-            lock(&self.state).stale = Some(Stale::Taken);
+            self.state.lock().stale = Some(Stale::Taken);
         }
     }
 
     /// Starts a lookup if one is due. The receiver completes when the lookup ends.
     pub(super) fn look_up(self: &Arc<Self>) -> Option<oneshot::Receiver<()>> {
         let now = Instant::now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_lookup_running || now < state.again_at {
             return None;
         }
@@ -103,7 +103,7 @@ impl HostName {
 
     /// Records the result of a lookup.
     fn learn(&self, found: io::Result<SocketAddr>) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         state.is_lookup_running = false;
         match (found, &state.resolved) {
             (Ok(address), before) => {

@@ -21,16 +21,16 @@ mod host_name;
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
 use dkvs_core::ring::servers::{ServerEntry, ServerIndex, ServerList, ServerName};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use self::host_name::HostName;
-use crate::lock;
 use crate::port::preferred;
 
 /// Finds the address of a server, and may block.
@@ -192,7 +192,7 @@ impl Addresses {
 
 impl Names {
     fn get(&self, name: &ServerName) -> Arc<HostName> {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         known.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let new = HostName::new(name.clone(), self.resolver.clone());
             known.retain(|_, other| other.strong_count() > 0);
@@ -237,7 +237,7 @@ mod tests {
         let answers = Mutex::new(answers);
         let resolver = move |name: &ServerName| {
             if name.port() == 3 {
-                lock(&answers).recv().map_err(io::Error::other)?;
+                answers.lock().recv().map_err(io::Error::other)?;
             }
             Ok(SocketAddr::from(([127, 0, 0, 1], name.port())))
         };
@@ -257,7 +257,7 @@ mod tests {
         let found = Arc::new(Mutex::new(Some(1)));
         let in_resolver = found.clone();
         let resolver = move |_: &ServerName| {
-            let last = lock(&in_resolver).ok_or(io::ErrorKind::NotFound)?;
+            let last = in_resolver.lock().ok_or(io::ErrorKind::NotFound)?;
             Ok(SocketAddr::from(([127, 0, 0, last], 1)))
         };
         let addresses = Addresses::look_up_with(&servers, Arc::new(resolver)).await;
@@ -266,7 +266,7 @@ mod tests {
             thread::yield_now();
         }
         for (now, shown) in [(None, 1), (Some(2), 2), (Some(3), 3)] {
-            *lock(&found) = now;
+            *found.lock() = now;
             assert!(slot.look_up().is_none(), "it was looked up a moment ago");
             tokio::time::advance(PAUSE).await;
             slot.look_up().unwrap().await.unwrap();

@@ -1,11 +1,12 @@
 //! The handle to one port: its calls and its event loop.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dkvs_auth::Keys;
 use dkvs_metrics::{Budget, Level};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Handle;
@@ -16,7 +17,6 @@ use crate::config::EndpointConfig;
 use crate::counters::Counters;
 use crate::dyn_socket::DynSocket;
 use crate::event_loop::Shared;
-use crate::lock;
 use crate::packer::Capacity;
 use crate::rpc::client::in_flight::Peers;
 use crate::rpc::lease::ExpiryClock;
@@ -79,7 +79,7 @@ impl Endpoint {
     /// server is up, so a caller with a choice should use another server meanwhile.
     #[must_use]
     pub fn overdue(&self, silence: Duration) -> Vec<SocketAddr> {
-        lock(&self.shared.datagrams).peers.overdue(silence)
+        self.shared.datagrams.lock().peers.overdue(silence)
     }
 
     /// A handle that tells which servers are silent.
@@ -91,13 +91,13 @@ impl Endpoint {
     /// The time within which a server usually answers, from the round trips of recent calls. `None` if there were none.
     #[must_use]
     pub fn usual_wait(&self, to: SocketAddr) -> Option<Duration> {
-        lock(&self.shared.datagrams).peers.timeout_of(to)
+        self.shared.datagrams.lock().peers.timeout_of(to)
     }
 
     /// The shortest recent round trip to a server, which excludes delays from load or loss. Zero until it is measured.
     #[must_use]
     pub fn distance(&self, to: SocketAddr) -> Duration {
-        lock(&self.shared.datagrams).peers.distance_of(to)
+        self.shared.datagrams.lock().peers.distance_of(to)
     }
 
     /// A lower bound on a server's monotonic clock now, in microseconds. `None` without a channel to that server. Each
@@ -105,13 +105,13 @@ impl Endpoint {
     #[must_use]
     pub fn clock_of(&self, server: SocketAddr) -> Option<u64> {
         let now = Instant::now();
-        Some(lock(&self.shared.datagrams).channels.info(server, now)?.clock.lower_bound_at(now))
+        Some(self.shared.datagrams.lock().channels.info(server, now)?.clock.lower_bound_at(now))
     }
 
     /// The greatest [distance](Self::distance) of any server that was called.
     #[must_use]
     pub fn farthest(&self) -> Duration {
-        lock(&self.shared.datagrams).peers.farthest
+        self.shared.datagrams.lock().peers.farthest
     }
 
     /// Opens a TCP connection to `to`, and closes it. A pooled connection would not reveal a new firewall rule.
@@ -126,7 +126,7 @@ impl Endpoint {
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
         let Shared { idle_streams, answer_bytes, stream_permits, datagrams, .. } = &*self.shared;
-        let Datagrams { channels, peers, outbox, .. } = &*lock(datagrams);
+        let Datagrams { channels, peers, outbox, .. } = &*datagrams.lock();
         vec![
             channels.channels_gauge.level("channels"),
             channels.half_open_gauge.level("half_open_channels"),
@@ -204,6 +204,6 @@ impl Silences {
     #[must_use]
     pub fn of_at_least(&self, silence: Duration) -> Vec<SocketAddr> {
         let Some(shared) = self.0.upgrade() else { return Vec::new() };
-        lock(&shared.datagrams).peers.silent(silence, Instant::now())
+        shared.datagrams.lock().peers.silent(silence, Instant::now())
     }
 }

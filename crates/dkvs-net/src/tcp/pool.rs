@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use dkvs_metrics::{Budget, Gauge};
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::config::EndpointConfig;
-use crate::lock;
 use crate::rpc::client::in_flight::PEERS_MAX;
 
 /// The most idle connections to all servers together. At the limit, a connection is closed after its call.
@@ -52,7 +52,7 @@ impl StreamPermits {
 
     /// The budget for one server and purpose. It exists only while calls use it.
     pub(crate) fn of(&self, to: SocketAddr, purpose: Purpose, config: &EndpointConfig) -> Arc<Budget> {
-        let mut all = lock(&self.by_peer);
+        let mut all = self.by_peer.lock();
         all.get(&(to, purpose)).and_then(Weak::upgrade).unwrap_or_else(|| {
             let permits = Arc::new(Budget::new(purpose.streams_max(config)));
             all.retain(|_, permits| permits.strong_count() > 0);
@@ -93,7 +93,7 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
     }
 
     fn take_any(&self, to: SocketAddr) -> Option<T> {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         let of_peer = kept.by_peer.get_mut(&to)?;
         let stream = of_peer.pop();
         if of_peer.is_empty() {
@@ -113,7 +113,7 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
     /// Closes the idle connections to a server for which `is_worn` returns true, because their keys have reached their
     /// limits.
     pub(crate) fn close_worn(&self, to: SocketAddr, is_worn: impl Fn(&T) -> bool) {
-        let kept = &mut *lock(&self.kept);
+        let kept = &mut *self.kept.lock();
         let Some(of_peer) = kept.by_peer.get_mut(&to) else { return };
         kept.count -= of_peer.extract_if(.., |stream| is_worn(stream)).count();
         if of_peer.is_empty() {
@@ -125,7 +125,7 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
     /// Closes idle connections until at most `count_max` are left, starting with the server that has the most.
     pub(crate) fn trim(&self, count_max: usize) {
         let fullest = || {
-            let kept = lock(&self.kept);
+            let kept = self.kept.lock();
             if kept.count <= count_max {
                 return None;
             }
@@ -137,7 +137,7 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
     }
 
     pub(crate) fn keep(&self, to: SocketAddr, stream: T) {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         if kept.count >= IDLE_MAX {
             return self.gauge.was_full();
         }

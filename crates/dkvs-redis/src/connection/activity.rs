@@ -153,7 +153,7 @@ impl Connection {
             }
             _ => None,
         };
-        let client_name = words::shortened(&self.session.client.about().name);
+        let client_name = words::shortened(&self.session.client.about.lock().name);
         let db = self.session.caller.db;
         let command = SlowCommand {
             time_ms: 0,

@@ -56,7 +56,7 @@ impl Connection {
             if spec.while_draining == WhileDraining::Closes {
                 return Err(End::Asked);
             }
-            let is_first = matches!(self.session.client.about().command, "NULL" | "auth" | "hello");
+            let is_first = matches!(self.session.client.about.lock().command, "NULL" | "auth" | "hello");
             if let Some(failure) = reason.refusal(spec.while_draining, is_first) {
                 return self.reject(Some(spec), failure).await;
             }
@@ -64,7 +64,7 @@ impl Connection {
         if let Err(failure) = self.admit(spec, &arguments).and_then(|()| self.choose_tracking(spec)) {
             return self.reject(Some(spec), failure).await;
         }
-        self.session.client.about().command = spec.name;
+        self.session.client.about.lock().command = spec.name;
         self.count_keys(spec, &arguments);
         // No reply can reach the client, so a read is skipped. Its writes still run.
         if self.presence.is_unreachable() && self.queue.is_none() && spec.is_read() {
@@ -133,7 +133,7 @@ impl Connection {
         }
         if let Some(queue) = &mut self.queue {
             queue.push(spec, arguments);
-            self.session.client.about().queued = Some(queue.commands.len());
+            self.session.client.about.lock().queued = Some(queue.commands.len());
             pace_commands(queue.commands.len()).await;
         }
         self.answer(Ok(Reply::Status("QUEUED".into()))).await
@@ -195,7 +195,7 @@ impl Connection {
     /// Forgets the watched key, and returns the commands since `MULTI`.
     pub(super) fn end_multi(&mut self) -> Option<Queue> {
         self.session.watch = None;
-        self.session.client.about().queued = None;
+        self.session.client.about.lock().queued = None;
         self.queue.take()
     }
 
@@ -235,7 +235,7 @@ impl Connection {
             }
             Execution::Multi => {
                 self.queue = Some(Queue::new(self.session.caller.db));
-                self.session.client.about().queued = Some(0);
+                self.session.client.about.lock().queued = Some(0);
                 self.acknowledge(spec, &arguments).await
             }
             Execution::Discard if self.queue.is_none() => {

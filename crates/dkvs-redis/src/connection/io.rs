@@ -103,7 +103,7 @@ impl Connection {
     /// Closes the sending side, and discards requests while replies may still be on their way. A closed socket would
     /// answer a request with a reset, and drop those replies. The front end's grace period bounds the wait.
     pub(super) async fn linger(&mut self) {
-        let idle_since = self.session.client.about().changed;
+        let idle_since = self.session.client.about.lock().changed;
         if self.stream.shutdown().await.is_err() {
             return;
         }
@@ -207,7 +207,7 @@ impl Connection {
         let budget = &caller.front_end.budget;
         let _charge = budget.charge(output.len());
         client.enter(Activity::Stalled);
-        let may_be_evicted = !client.about().has_no_evict;
+        let may_be_evicted = !client.about.lock().has_no_evict;
         let mut moved_at = Instant::now();
         loop {
             // One client's backlog may take at most half of the shared budget.

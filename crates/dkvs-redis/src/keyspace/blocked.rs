@@ -7,8 +7,8 @@
 //! new entries.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Command, Reply, StreamRead};
@@ -17,11 +17,11 @@ use dkvs_metrics::{Budget, Permit};
 use dkvs_transaction::failure::Failure;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::keyspace::atomic::Registers;
-use crate::lock;
 
 /// Limit on the keys that one command waits for, because each key needs a watch.
 pub(crate) const KEYS_MAX: usize = 1_024;
@@ -110,7 +110,7 @@ impl Blocked {
     /// The number of clients that wait for this kind of pop on a key. A new client leaves one element for each.
     pub(crate) fn claimed(&self, register: RegisterName, pop: &BlockingPop) -> usize {
         let name = QueueName { register, count_command: pop.length().encode() };
-        lock(&self.queues).get(&name).map_or(0, |queue| queue.waiters.len())
+        self.queues.lock().get(&name).map_or(0, |queue| queue.waiters.len())
     }
 
     pub(crate) fn join(
@@ -126,7 +126,7 @@ impl Blocked {
         let _bytes = self.waiter_bytes.try_take(lens.sum()).ok_or(Failure::NO_WAITER_MEMORY)?;
         let mut names = Vec::with_capacity(count_commands.len());
         let notify = Arc::<Notify>::default();
-        let mut queues = lock(&self.queues);
+        let mut queues = self.queues.lock();
         for (key, count_command) in count_commands {
             let name =
                 QueueName { register: RegisterName { db, key }, count_command: count_command.encode() };
@@ -150,7 +150,7 @@ impl Blocked {
         wakes_on_error: bool,
     ) {
         while let Some(reply) = counts.next().await {
-            let mut queues = lock(&self.queues);
+            let mut queues = self.queues.lock();
             // The queue may have been replaced, because an aborted task can still finish its current poll on another
             // thread.
             let Some(queue) = queues.get_mut(&name).filter(|queue| queue.watch.id() == tokio::task::id())
@@ -189,7 +189,7 @@ impl Waiter {
     pub(crate) async fn woken(&self) -> Result<Bytes, Failure> {
         loop {
             let woken = |name: &QueueName| {
-                let mut queues = lock(&self.blocked.queues);
+                let mut queues = self.blocked.queues.lock();
                 let WaiterQueue { waiters, len, .. } = queues.get_mut(name)?;
                 let is_woken = std::mem::take(&mut waiters.get_mut(&self.ticket)?.is_woken);
                 if !is_woken || *len == Ok(0) {
@@ -207,7 +207,7 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        let mut queues = lock(&self.blocked.queues);
+        let mut queues = self.blocked.queues.lock();
         for name in &self.names {
             let Some(queue) = queues.get_mut(name) else { continue };
             queue.waiters.remove(&self.ticket);

@@ -38,7 +38,7 @@ pub(super) fn spread(peers: &Arc<Peers>, posts: Vec<Post>) -> impl Future<Output
     let by_distance = peers.by_distance();
     let now = Instant::now();
     join_all(posts.into_iter().map(|post| {
-        let near = by_distance.near.iter().filter(|outbox| outbox.interest().may_want_post(&post, now));
+        let near = by_distance.near.iter().filter(|outbox| outbox.interest.lock().may_want_post(&post, now));
         let elsewhere =
             timeout_at(now + DIRECT_WAIT_MAX, count(&mut near.map(|outbox| (outbox, Way::Direct)), &post));
         let here = peers.subscriptions.deliver(post);

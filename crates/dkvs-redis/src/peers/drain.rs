@@ -11,17 +11,16 @@
 //! keeps its clients.
 
 use std::fmt;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dkvs::{HealthState, Ring, ServerName};
 use dkvs_driver::absence::cut::have_most_quorums;
 use dkvs_transaction::failure::{Failure, FailureKind};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::outbox::{Peer, Reach};
-use crate::lock;
 
 /// How often the front end checks for a reason to drain.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -132,14 +131,14 @@ impl Drain {
         if !self.is_on.load(Ordering::Relaxed) {
             return None;
         }
-        if let DrainState::Draining { reason, .. } = *lock(&self.state) { Some(reason) } else { None }
+        if let DrainState::Draining { reason, .. } = *self.state.lock() { Some(reason) } else { None }
     }
 
     /// Advances the state with the latest reason `found`. Returns whether all connections must close now.
     pub(crate) fn follow(&self, found: Option<Reason>, now: Instant) -> bool {
         let before = self.reason();
-        let must_close = lock(&self.state).advance(found, now);
-        self.is_on.store(matches!(*lock(&self.state), DrainState::Draining { .. }), Ordering::Relaxed);
+        let must_close = self.state.lock().advance(found, now);
+        self.is_on.store(matches!(*self.state.lock(), DrainState::Draining { .. }), Ordering::Relaxed);
         match self.reason() {
             after if after == before => {}
             Some(reason) => tracing::warn!("sending Redis clients to other servers: this one {reason}"),

@@ -4,15 +4,14 @@
 //! change, and again each second. A lost notice only lets one more copy of a write through.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_proto::message::front_end::{HeldUpDatabase, HeldUpNotice};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
-
-use crate::lock;
 
 /// Without a further notice, the writes of another front end count as ended after this time.
 const LEASE: Duration = Duration::from_secs(3);
@@ -63,7 +62,7 @@ impl HeldUp {
         if !self.has_any.load(Ordering::Relaxed) {
             return None;
         }
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let own = table.own.get(&db).into_iter().flat_map(BTreeMap::values);
         let heard = table.heard.values().filter_map(|heard| heard.since.get(&db));
         own.chain(heard).min().copied()
@@ -85,7 +84,7 @@ impl HeldUp {
 
     /// Records that a client has left its writes behind.
     pub(crate) fn add(self: &Arc<Self>, db: u8, client_id: u64) -> LeftBehind {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.own.entry(db).or_default().insert(client_id, Instant::now());
         self.note_change(&table);
         self.is_notice_due.notify_one();
@@ -95,7 +94,7 @@ impl HeldUp {
     /// Records the notice of another front end, unless a later one has overtaken it.
     pub(crate) fn learn(&self, notice: &HeldUpNotice) {
         let now = Instant::now();
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.heard.get(&notice.sender).is_some_and(|heard| heard.number > notice.number) {
             return;
         }
@@ -111,7 +110,7 @@ impl HeldUp {
     /// Waits until the other front ends need a notice, and returns it.
     pub(super) async fn next_notice(&self) -> HeldUpNotice {
         self.is_notice_due.notified().await;
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.notices_sent += 1;
         let databases = table.own.iter().filter_map(|(&db, clients)| {
             let age = clients.values().min()?.elapsed();
@@ -123,7 +122,7 @@ impl HeldUp {
     /// Renews this front end's notice, and forgets those that were not renewed. It must be called once a second.
     pub(crate) fn tick(&self) {
         let now = Instant::now();
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.heard.retain(|_, heard| now < heard.lease_end);
         self.note_change(&table);
         if !table.own.is_empty() {
@@ -139,7 +138,7 @@ impl HeldUp {
 
 impl Drop for LeftBehind {
     fn drop(&mut self) {
-        let mut table = lock(&self.held_up.table);
+        let mut table = self.held_up.table.lock();
         table.own.entry(self.db).or_default().remove(&self.client_id);
         table.own.retain(|_, clients| !clients.is_empty());
         self.held_up.note_change(&table);

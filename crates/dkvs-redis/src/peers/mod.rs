@@ -23,7 +23,7 @@ pub(crate) mod held_up;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dkvs::{Client, Ring, ServerName};
@@ -34,6 +34,7 @@ use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Topic};
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::machine;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -43,7 +44,6 @@ pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Reach, Way};
 use crate::address::Address;
 use crate::inbox::Inbox;
-use crate::lock;
 use crate::peers::drain::Reason;
 use crate::pubsub::{Subscriptions, millis};
 
@@ -97,7 +97,7 @@ impl ByDistance {
     /// The outboxes that a message on this channel needs.
     fn ways(&self, topic: &Topic) -> Vec<(&Arc<Outbox>, Way)> {
         let now = Instant::now();
-        self.ways_to(|outbox| outbox.interest().may_want(topic, now))
+        self.ways_to(|outbox| outbox.interest.lock().may_want(topic, now))
     }
 
     fn ways_to(&self, may_want: impl Fn(&Outbox) -> bool) -> Vec<(&Arc<Outbox>, Way)> {
@@ -147,7 +147,7 @@ impl Peers {
 
     /// Opens and closes outboxes to match the client's ring, and returns them.
     pub(crate) fn follow_ring(self: &Arc<Self>) -> Arc<[Arc<Outbox>]> {
-        let mut outboxes = lock(&self.outboxes);
+        let mut outboxes = self.outboxes.lock();
         let ring = self.cluster.ring();
         if outboxes.ring.as_ref().is_some_and(|known| Arc::ptr_eq(known, &ring)) {
             return outboxes.in_order.clone();
@@ -209,7 +209,7 @@ impl Peers {
 
     fn by_distance(self: &Arc<Self>) -> Arc<ByDistance> {
         self.follow_ring();
-        lock(&self.outboxes).by_distance.clone()
+        self.outboxes.lock().by_distance.clone()
     }
 
     /// Makes the outboxes of all front ends in another datacenter request their topics again. `carrier` is the server
@@ -266,7 +266,7 @@ impl Peers {
             return None;
         }
         // The answer is recorded first, so that a subscription on another thread is either in the answer or announced.
-        outbox.told().answer(self.subscriptions.version(), Instant::now());
+        outbox.told.lock().answer(self.subscriptions.version(), Instant::now());
         self.subscriptions.all_topics()
     }
 
@@ -310,7 +310,7 @@ impl Peers {
     /// up.
     pub(crate) fn publish(self: &Arc<Self>, post: Post) -> impl Future<Output = usize> + use<> {
         let now = Instant::now();
-        let may_want = |outbox: &Outbox| outbox.interest().may_want_post(&post, now);
+        let may_want = |outbox: &Outbox| outbox.interest.lock().may_want_post(&post, now);
         let elsewhere = count(&mut self.by_distance().ways_to(may_want).into_iter(), &post);
         let here = self.subscriptions.deliver(post);
         async move { here + elsewhere.await }
@@ -394,7 +394,7 @@ impl Peers {
 
     /// Where clients reach the front end of another server.
     pub(crate) fn address_of(&self, server: &ServerName) -> Option<Address> {
-        lock(&self.outboxes).by_name.get(server)?.0.peer().address
+        self.outboxes.lock().by_name.get(server)?.0.peer().address
     }
 
     /// The first of these servers whose front end takes clients, unless this front end comes before it. In doubt it
@@ -405,7 +405,7 @@ impl Peers {
     ) -> Option<ServerName> {
         self.follow_ring();
         let own = self.cluster.driver().own_servers();
-        let outboxes = lock(&self.outboxes);
+        let outboxes = self.outboxes.lock();
         let mut unprobed = None;
         // The others reach this front end only through the first server of its process, so only that one counts.
         for server in servers.take_while(|server| own.first() != Some(server)) {

@@ -42,7 +42,8 @@ impl Peers {
         let now = Instant::now();
         let outboxes = self.follow_ring();
         let asked = outboxes.iter().filter(|outbox| {
-            outbox.peer().is_up() && channels.iter().any(|channel| outbox.interest().may_want(channel, now))
+            outbox.peer().is_up()
+                && channels.iter().any(|channel| outbox.interest.lock().may_want(channel, now))
         });
         let ask = self.in_protocol(ChannelAsk::Receivers(team, channels.to_vec()));
         let answers =

@@ -15,8 +15,8 @@ mod teams;
 mod gap;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::channels::{Gap, Post, Team};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::gap::{Losses, gap_of};
@@ -34,7 +35,6 @@ use self::subscriber::{Delivery, Mailbox};
 use self::teams::limit_of;
 pub(crate) use self::teams::{EVENT_PREFIXES, event_database, team_of};
 use crate::address::Address;
-use crate::lock;
 
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
 const WAITING_LEN_MAX: usize = 32 << 20;
@@ -140,7 +140,7 @@ impl Subscriptions {
 
     /// The topics of all teams, unless they are too many to send to other front ends.
     pub(crate) fn all_topics(&self) -> Option<Vec<Topic>> {
-        let tables = lock(&self.tables);
+        let tables = self.tables.lock();
         let mut len = 0;
         let kinds = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard].into_iter();
         let topics = kinds.flat_map(|kind| {
@@ -157,7 +157,7 @@ impl Subscriptions {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.tables).iter().all(Table::is_empty)
+        self.tables.lock().iter().all(Table::is_empty)
     }
 
     pub(crate) fn has_failover_listeners(&self) -> bool {
@@ -190,7 +190,7 @@ impl Subscriptions {
 
     /// Disconnects the subscribers that may have missed a message on one of their topics.
     pub(crate) fn disconnect(&self, has_missed: impl Fn(TopicKind, &[u8], &Subscription) -> bool) {
-        let tables = lock(&self.tables);
+        let tables = self.tables.lock();
         for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
             for (name, subscriptions) in &tables[kind as usize] {
                 for subscription in subscriptions.values().filter(|it| has_missed(kind, name, it)) {
@@ -211,7 +211,7 @@ impl Subscriptions {
             return self.disconnect(has_missed);
         }
         // Thousands of such gaps may come at once, so they are looked up like messages.
-        let tables = lock(&self.tables);
+        let tables = self.tables.lock();
         let direct = tables[gap.channel.kind as usize].get_key_value(&gap.channel.name);
         let direct = direct.map(|entry| (gap.channel.kind, entry));
         let patterns = tables[TopicKind::Pattern as usize].iter().map(|entry| (TopicKind::Pattern, entry));
@@ -246,7 +246,7 @@ impl Subscriptions {
 
     /// The number of a team's clients here that have subscribed to exactly this topic.
     pub(crate) fn subscribers(&self, team: Team, topic: &Topic) -> usize {
-        let tables = lock(&self.tables);
+        let tables = self.tables.lock();
         let subscriptions =
             tables[topic.kind as usize].get(&topic.name).into_iter().flat_map(BTreeMap::values);
         subscriptions.filter(|it| it.mailbox.team() == team).count()
@@ -254,12 +254,12 @@ impl Subscriptions {
 
     /// The number of topics of a kind that have a subscriber here, in any team.
     pub(crate) fn count(&self, kind: TopicKind) -> usize {
-        lock(&self.tables)[kind as usize].len()
+        self.tables.lock()[kind as usize].len()
     }
 
     /// A team's topics of the pattern's kind that match it.
     pub(crate) fn topics(&self, team: Team, pattern: &Topic) -> Vec<Topic> {
-        let tables = lock(&self.tables);
+        let tables = self.tables.lock();
         let matching = tables[pattern.kind as usize].iter().filter(|(name, subscriptions)| {
             subscriptions.values().any(|it| it.mailbox.team() == team)
                 && try_match(&pattern.name, name) == Some(true)
@@ -281,7 +281,7 @@ impl Subscriptions {
     /// The receivers among the teams for which `hears` holds. It disconnects those whose pattern takes too long to
     /// match, since they may miss a message.
     fn receivers(&self, channel: &Topic, hears: impl Fn(Team) -> bool) -> Vec<Receiver> {
-        let tables = lock(&self.tables);
+        let tables = self.tables.lock();
         let is_hearing = |subscription: &&Subscription| hears(subscription.mailbox.team());
         let direct = tables[channel.kind as usize].get(&channel.name).into_iter().flat_map(BTreeMap::values);
         let mut receivers = Vec::from_iter(direct.filter(is_hearing).map(|it| (it.mailbox.clone(), None)));
@@ -306,7 +306,7 @@ impl Subscriptions {
     }
 
     fn add(&self, topic: Topic, mailbox: &Arc<Mailbox>) {
-        let mut tables = lock(&self.tables);
+        let mut tables = self.tables.lock();
         let subscriptions = tables[topic.kind as usize].entry(topic.name).or_default();
         self.version.fetch_add(subscriptions.is_empty().into(), Ordering::SeqCst);
         subscriptions
@@ -314,7 +314,7 @@ impl Subscriptions {
     }
 
     fn remove(&self, kind: TopicKind, name: &Bytes, client: u64) {
-        let table = &mut lock(&self.tables)[kind as usize];
+        let table = &mut self.tables.lock()[kind as usize];
         if let Some(subscriptions) = table.get_mut(name) {
             subscriptions.remove(&client);
             if subscriptions.is_empty() {

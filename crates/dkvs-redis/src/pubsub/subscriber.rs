@@ -1,8 +1,8 @@
 //! One connection's subscriptions, and the messages that wait for it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_metrics::{Budget, Permit};
@@ -10,11 +10,11 @@ use dkvs_proto::message::channels::Team;
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
-use crate::lock;
 use crate::metrics::Metrics;
 
 /// One connection's subscriptions, which end when this is dropped.
@@ -69,7 +69,7 @@ impl Subscriber {
     /// Moves the subscriptions to the channels of this team. The messages that wait from another one are dropped.
     pub(crate) fn join(&self, team: Team) {
         if self.mailbox.team.swap(team.0, Ordering::SeqCst) != team.0 {
-            *lock(&self.mailbox.waiting) = Undelivered::default();
+            *self.mailbox.waiting.lock() = Undelivered::default();
         }
     }
 
@@ -83,14 +83,14 @@ impl Subscriber {
         let name = Bytes::copy_from_slice(name);
         self.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
         self.names[kind as usize].insert(name, permit);
-        self.mailbox.client.about().subscriptions[kind as usize] += 1;
+        self.mailbox.client.about.lock().subscriptions[kind as usize] += 1;
         Ok(())
     }
 
     pub(crate) fn unsubscribe(&mut self, kind: TopicKind, name: &Bytes) {
         if self.names[kind as usize].remove(name).is_some() {
             self.subscriptions.remove(kind, name, self.mailbox.client.id);
-            self.mailbox.client.about().subscriptions[kind as usize] -= 1;
+            self.mailbox.client.about.lock().subscriptions[kind as usize] -= 1;
         }
     }
 
@@ -111,7 +111,7 @@ impl Subscriber {
 
     /// The number of messages that wait.
     pub(crate) fn waiting(&self) -> usize {
-        lock(&self.mailbox.waiting).messages.len()
+        self.mailbox.waiting.lock().messages.len()
     }
 
     /// Completes when a message waits.
@@ -123,7 +123,7 @@ impl Subscriber {
 
     /// Takes the oldest message.
     pub(crate) fn pop(&self) -> Option<Reply> {
-        let mut waiting = lock(&self.mailbox.waiting);
+        let mut waiting = self.mailbox.waiting.lock();
         let (delivery, pattern) = waiting.messages.pop_front()?;
         let message @ Published { topic, payload } = &delivery.message;
         waiting.len -= message_len(message);
@@ -157,7 +157,7 @@ impl Mailbox {
 
     /// Queues a message, or disconnects the subscriber if it is `len_max` bytes behind.
     pub(super) fn push(&self, delivery: Arc<Delivery>, pattern: Option<Bytes>, len_max: usize) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.len < len_max {
             waiting.len += message_len(&delivery.message);
             waiting.messages.push_back((delivery, pattern));

@@ -8,14 +8,14 @@
 //! front end takes a *census*: it fetches all the team's subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_proto::message::front_end::{Topic, TopicKind};
 use dkvs_transaction::failure::Failure;
+use parking_lot::Mutex;
 
 use super::Invocation;
-use crate::lock;
 use crate::peers::Peers;
 use crate::pubsub::try_match;
 
@@ -49,7 +49,7 @@ struct Learned {
 impl Counts {
     /// The receivers of a message at other servers. `None` if the attempt has to be repeated for that.
     pub(super) fn get(&self, channel: &Topic) -> Option<usize> {
-        let mut learned = lock(&self.0);
+        let mut learned = self.0.lock();
         if let Some(count) = learned.known.get(channel) {
             return Some(*count);
         }
@@ -83,18 +83,18 @@ pub(crate) async fn learn_missed(peers: &Arc<Peers>, scripts: &[Arc<Invocation>]
     let mut has_learned = false;
     for script in scripts {
         let Some(Counts(learned)) = &script.counts else { continue };
-        let channels = Vec::from_iter(std::mem::take(&mut lock(learned).missed));
+        let channels = Vec::from_iter(std::mem::take(&mut learned.lock().missed));
         if channels.is_empty() {
             continue;
         }
         has_learned = true;
-        if lock(learned).queries == QUERIES_MAX {
+        if learned.lock().queries == QUERIES_MAX {
             let census = peers.take_census(script.team()).await;
-            lock(learned).census = Some(census);
+            learned.lock().census = Some(census);
             continue;
         }
         let counts = peers.count_receivers(script.team(), &channels).await;
-        let mut learned = lock(learned);
+        let mut learned = learned.lock();
         learned.known.extend(channels.into_iter().zip(counts));
         learned.missed_len = 0;
         learned.queries += 1;

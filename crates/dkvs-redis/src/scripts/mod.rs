@@ -18,7 +18,7 @@ mod reach;
 
 pub(crate) mod counts;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +33,7 @@ use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Procedure, Returned};
 use dkvs_transaction::machine::time;
 use dkvs_transaction::procedure_limits;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::counts::Counts;
@@ -40,7 +41,6 @@ use self::host::Host;
 use self::reach::{Abort, Reach};
 use crate::commands::forwarding::{ForwardedProcedure, ScriptCall};
 use crate::front_end::FrontEnd;
-use crate::lock;
 use crate::monitors::Transcript;
 use crate::pubsub::Subscriptions;
 use crate::session::Allowed;
@@ -137,12 +137,12 @@ impl Procedure for Invocation {
     }
 
     fn add_run_time(&self, time: Duration) {
-        let mut run_time = lock(&self.run_time);
+        let mut run_time = self.run_time.lock();
         *run_time = run_time.saturating_add(time);
     }
 
     fn run_time(&self) -> Duration {
-        *lock(&self.run_time)
+        *self.run_time.lock()
     }
 
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {

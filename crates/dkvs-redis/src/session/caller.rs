@@ -1,6 +1,6 @@
 //! The part of a connection's state that a command in flight keeps.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::{Context, Edited};
@@ -13,13 +13,13 @@ use dkvs_proto::message::channels::Team;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Allowed;
 use super::recent_writes::RecentWrites;
 use crate::front_end::FrontEnd;
 use crate::keyspace::quorum::{Fetched, Returns, UpdateAction, Updated};
-use crate::lock;
 use crate::pubsub::team_of;
 use crate::requests::Change;
 use crate::tracking::TrackedCommand;
@@ -50,7 +50,7 @@ pub(crate) struct Caller {
     pub(crate) is_in_exec: bool,
     /// Identifies the command in flight if `CLIENT TRACKING` concerns the keys that it reads or writes.
     pub(crate) tracked: Option<TrackedCommand>,
-    recent_writes: Arc<Mutex<RecentWrites>>,
+    pub(crate) recent_writes: Arc<Mutex<RecentWrites>>,
 }
 
 impl Caller {
@@ -111,7 +111,7 @@ impl Caller {
         let recent_writes = self.recent_writes.clone();
         async move {
             let written = putting.await?;
-            lock(&recent_writes).add(&key, written.acked().len());
+            recent_writes.lock().add(&key, written.acked().len());
             Ok(written.context().clone())
         }
     }
@@ -129,7 +129,7 @@ impl Caller {
         Box::pin(async move {
             let updated = updating.await?;
             if let Some(acked) = updated.acked {
-                lock(&recent_writes).add(&key, acked);
+                recent_writes.lock().add(&key, acked);
             }
             Ok(updated)
         })
@@ -145,7 +145,7 @@ impl Caller {
         let recent_writes = self.recent_writes.clone();
         async move {
             let Edited { replies, acked } = editing.await?;
-            lock(&recent_writes).add(&key, acked);
+            recent_writes.lock().add(&key, acked);
             Ok(replies)
         }
     }
@@ -190,10 +190,6 @@ impl Caller {
 
     /// Notes for `WAIT` that a key of the registers or the bundle that is stored as `db` may change.
     pub(crate) fn note_register_change(&self, db: u8, key: &[u8]) {
-        self.recent_writes().registers.add(db, key);
-    }
-
-    pub(crate) fn recent_writes(&self) -> MutexGuard<'_, RecentWrites> {
-        lock(&self.recent_writes)
+        self.recent_writes.lock().registers.add(db, key);
     }
 }

@@ -95,7 +95,7 @@ impl Session {
     pub(crate) fn stop_tracking(&mut self) {
         self.tracker = None;
         self.caller.tracked = None;
-        self.client.about().redirect = None;
+        self.client.about.lock().redirect = None;
     }
 
     /// Whether the client can distinguish a push message from a reply.
@@ -119,12 +119,12 @@ impl Session {
     /// cluster key is rotated.
     pub(crate) fn visible_clients(&self) -> Vec<Arc<Client>> {
         let mut clients = self.front_end().clients.all();
-        let own = self.client.about().credential.clone();
+        let own = self.client.about.lock().credential.clone();
         if let Some(own) = own.filter(|own| own.role() < Role::Admin) {
             let is_own = |other: &Credential| {
                 other.name() == own.name() && other.role() == own.role() && other.limit() == own.limit()
             };
-            clients.retain(|client| client.about().credential.as_ref().is_some_and(is_own));
+            clients.retain(|client| client.about.lock().credential.as_ref().is_some_and(is_own));
         }
         clients
     }

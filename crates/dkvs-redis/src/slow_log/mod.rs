@@ -8,15 +8,15 @@ pub(crate) mod words;
 pub(crate) mod ranking;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_proto::message::activity::SlowCommand;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::ranking::{Candidate, Ranking};
-use crate::lock;
 
 /// The defaults of Redis.
 const THRESHOLD_US_DEFAULT: i64 = 10_000;
@@ -61,7 +61,7 @@ impl SlowLog {
     }
 
     pub(crate) fn push(&self, candidate: Candidate) {
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         entries.ranking.offer(&candidate, Instant::now());
         let id = entries.next_id;
         entries.next_id += 1;
@@ -71,26 +71,26 @@ impl SlowLog {
 
     /// Drops the oldest entries after `len_max` was lowered.
     pub(crate) fn trim(&self) {
-        lock(&self.entries).kept.truncate(self.capacity());
+        self.entries.lock().kept.truncate(self.capacity());
     }
 
     pub(crate) fn len(&self) -> usize {
-        lock(&self.entries).kept.len()
+        self.entries.lock().kept.len()
     }
 
     /// Empties the log. The ids keep counting, so that monitors can recognize new entries.
     pub(crate) fn clear(&self) {
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         entries.kept.clear();
         entries.ranking = Ranking::default();
     }
 
     pub(crate) fn latest(&self, count: usize) -> Vec<Arc<SlowEntry>> {
-        lock(&self.entries).kept.iter().take(count).cloned().collect()
+        self.entries.lock().kept.iter().take(count).cloned().collect()
     }
 
     pub(crate) fn slowest(&self) -> Vec<SlowCommand> {
-        lock(&self.entries).ranking.slowest(Instant::now())
+        self.entries.lock().ranking.slowest(Instant::now())
     }
 
     fn capacity(&self) -> usize {

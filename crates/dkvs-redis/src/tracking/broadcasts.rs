@@ -11,8 +11,8 @@
 //! - The task skips a comparison only if this front end has made all commits between the two states.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,11 +20,11 @@ use dkvs::register::BUNDLES;
 use dkvs_metrics::Budget;
 use dkvs_proto::page::PageId;
 use dkvs_transaction::hooks::Roots;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Reader;
-use crate::lock;
 
 /// A listener is confirmed after this time, even if some of its bundles are not followed yet.
 const CONFIRMATION_MAX: Duration = Duration::from_millis(500);
@@ -69,7 +69,7 @@ impl Broadcasts {
         for db in &bundles {
             self.bundle(*db).listener_count.send_modify(|count| *count += 1);
         }
-        let mut listeners = lock(&self.listeners);
+        let mut listeners = self.listeners.lock();
         let listener = listeners.entry(reader.id).or_insert_with(|| Listener {
             reader: reader.clone(),
             bundles: Vec::new(),
@@ -82,7 +82,7 @@ impl Broadcasts {
 
     /// Waits until a listener's bundles are followed. Its client may get its `OK` afterwards.
     pub(crate) async fn confirm(&self, reader: &Reader) {
-        let Some(bundles) = lock(&self.listeners).get(&reader.id).map(|it| it.bundles.clone()) else {
+        let Some(bundles) = self.listeners.lock().get(&reader.id).map(|it| it.bundles.clone()) else {
             return;
         };
         let all_followed = async {
@@ -91,17 +91,17 @@ impl Broadcasts {
             }
         };
         let _ = timeout(CONFIRMATION_MAX, all_followed).await;
-        lock(&self.listeners).entry(reader.id).and_modify(|listener| listener.is_confirmed = true);
+        self.listeners.lock().entry(reader.id).and_modify(|listener| listener.is_confirmed = true);
     }
 
     pub(super) fn remove(&self, reader: &Reader) {
-        if let Some(listener) = lock(&self.listeners).remove(&reader.id) {
+        if let Some(listener) = self.listeners.lock().remove(&reader.id) {
             self.leave(listener.bundles);
         }
     }
 
     pub(crate) fn prefixes_of(&self, reader: &Reader) -> Vec<Bytes> {
-        lock(&self.listeners).get(&reader.id).map(|listener| listener.prefixes.clone()).unwrap_or_default()
+        self.listeners.lock().get(&reader.id).map(|listener| listener.prefixes.clone()).unwrap_or_default()
     }
 
     pub(crate) fn has_listeners(&self, db: u8) -> bool {
@@ -121,7 +121,7 @@ impl Broadcasts {
 
     /// Sends each listener of a bundle one invalidation for each of its prefixes that these keys have.
     pub(crate) fn tell(&self, db: u8, written: &Written) {
-        for listener in lock(&self.listeners).values().filter(|listener| listener.bundles.contains(&db)) {
+        for listener in self.listeners.lock().values().filter(|listener| listener.bundles.contains(&db)) {
             let is_own = |writer: &Arc<Reader>| writer.id == listener.reader.id;
             for prefix in &listener.prefixes {
                 let matching = written.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(prefix));
@@ -137,7 +137,7 @@ impl Broadcasts {
 
     /// Tells the listeners of one bundle, or of all, to empty their caches.
     pub(crate) fn tell_all_stale(&self, db: Option<u8>) {
-        for listener in lock(&self.listeners).values() {
+        for listener in self.listeners.lock().values() {
             if listener.is_confirmed && db.is_none_or(|db| listener.bundles.contains(&db)) {
                 self.invalidate(listener, None);
             }
@@ -146,20 +146,20 @@ impl Broadcasts {
 
     /// Records a commit that will tell its keys by itself.
     pub(crate) fn add_own_commit(&self, db: u8, roots: Roots) {
-        let mut commits = lock(&self.bundle(db).own_commits);
+        let mut commits = self.bundle(db).own_commits.lock();
         commits.truncate(OWN_COMMITS_MAX - 1);
         commits.push_front(roots);
     }
 
     /// Forgets a commit that has failed, or that may take effect after it has told its keys.
     pub(crate) fn remove_own_commit(&self, db: u8, roots: Roots) {
-        lock(&self.bundle(db).own_commits).retain(|own| *own != roots);
+        self.bundle(db).own_commits.lock().retain(|own| *own != roots);
     }
 
     /// Whether commits of this front end alone lead from one root to another.
     pub(crate) fn are_all_own(&self, db: u8, first: Option<PageId>, last: Option<PageId>) -> bool {
         let mut root = last;
-        for commit in lock(&self.bundle(db).own_commits).iter() {
+        for commit in self.bundle(db).own_commits.lock().iter() {
             if root != first && root == Some(commit.after) {
                 root = commit.before;
             }

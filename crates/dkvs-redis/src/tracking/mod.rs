@@ -22,8 +22,8 @@ mod broadcasts;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +31,7 @@ use dkvs::register::BUNDLES;
 use dkvs_commands::transaction::Sighting;
 use dkvs_metrics::Budget;
 use dkvs_metrics::memory::{self, Share};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
@@ -40,7 +41,6 @@ pub(crate) use self::reader::{Reader, TrackedCommand};
 pub(crate) use self::table::Serial;
 use self::table::{Entry, Scope, Table};
 use crate::clients::Client;
-use crate::lock;
 
 /// How long a client may cache a key outside a bundle.
 const UNFOLLOWED_FOR: Duration = Duration::from_millis(100);
@@ -93,7 +93,7 @@ impl Tracking {
         reader.turn_off();
         self.broadcasts.remove(reader);
         self.readers.fetch_sub(1, Ordering::Relaxed);
-        lock(&self.gone).push(reader.id);
+        self.gone.lock().push(reader.id);
         self.has_chores.notify_one();
     }
 
@@ -104,18 +104,18 @@ impl Tracking {
 
     /// The number of keys in the table. A key counts for each connection that has read it.
     pub(crate) fn entry_count(&self) -> usize {
-        lock(&self.table).count()
+        self.table.lock().count()
     }
 
     /// Invalidates the keys whose time is over, and removes those of ended connections. It never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            let gone = std::mem::take(&mut *lock(&self.gone));
+            let gone = std::mem::take(&mut *self.gone.lock());
             for reader in gone {
                 self.invalidate_each(|table| table.first_of_reader(reader)).await;
             }
             self.invalidate_each(|table| table.first_due(Instant::now())).await;
-            let deadline = lock(&self.table).first_deadline();
+            let deadline = self.table.lock().first_deadline();
             match deadline {
                 Some(deadline) => drop(timeout_at(deadline, self.has_chores.notified()).await),
                 None => self.has_chores.notified().await,
@@ -149,7 +149,7 @@ impl Tracking {
     }
 
     fn invalidate_key(&self, scope: Scope, key: &Bytes, spared: Option<&TrackedCommand>) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let spared =
             spared.and_then(|spared| table.find(scope, key, spared.reader.id)).map(|(serial, _)| serial);
         for serial in table.serials_of(scope, key) {
@@ -168,7 +168,7 @@ impl Tracking {
 
     /// Returns whether `next` may find more.
     fn invalidate_chunk(&self, next: impl Fn(&Table) -> Option<Serial>) -> bool {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         for _ in 0..CHUNK_COUNT {
             let Some(serial) = next(&table) else {
                 self.has_unfollowed.store(table.first_in(Scope::Unfollowed).is_some(), Ordering::Relaxed);
@@ -194,7 +194,7 @@ impl Tracking {
 
     pub(crate) fn add_unfollowed(&self, key: &[u8], tracked: &TrackedCommand) {
         self.add(
-            &mut lock(&self.table),
+            &mut self.table.lock(),
             Scope::Unfollowed,
             key,
             Entry::new(tracked, 0, Some(UNFOLLOWED_FOR)),
@@ -216,17 +216,17 @@ impl Tracking {
 /// The keys of the bundle with the number `db`.
 impl Tracking {
     pub(crate) fn has_keys_in(&self, db: u8) -> bool {
-        self.reader_count() > 0 && lock(&self.table).first_in(Scope::Bundle(db)).is_some()
+        self.reader_count() > 0 && self.table.lock().first_in(Scope::Bundle(db)).is_some()
     }
 
     /// Whether the bundle has a tracked key with one of these [orders](dkvs_commands::transaction::key_order), the
     /// hashes by which its directory sorts keys.
     pub(crate) fn has_key_among(&self, db: u8, orders: RangeInclusive<u64>) -> bool {
-        lock(&self.table).among(Scope::Bundle(db), orders).next().is_some()
+        self.table.lock().among(Scope::Bundle(db), orders).next().is_some()
     }
 
     pub(crate) fn add_sighted(&self, db: u8, key: &[u8], tracked: &TrackedCommand, sighting: Sighting) {
-        self.add_followed(&mut lock(&self.table), db, key, Entry::sighted(tracked, sighting));
+        self.add_followed(&mut self.table.lock(), db, key, Entry::sighted(tracked, sighting));
     }
 
     /// Adds an entry, which the bundle's follower checks in its next pass.
@@ -251,14 +251,14 @@ impl Tracking {
 
     /// The *serial*, or sequence number, of the newest entry. All later entries get a higher one.
     pub(crate) fn last_serial(&self) -> Serial {
-        lock(&self.table).last_serial()
+        self.table.lock().last_serial()
     }
 
     /// The orders of the keys whose entries have these serials.
     pub(crate) async fn orders_of(&self, db: u8, mut serials: RangeInclusive<Serial>) -> BTreeSet<u64> {
         let mut orders = BTreeSet::new();
         while !serials.is_empty() {
-            let chunk = Vec::from_iter(lock(&self.table).places(serials.clone()).take(CHUNK_COUNT));
+            let chunk = Vec::from_iter(self.table.lock().places(serials.clone()).take(CHUNK_COUNT));
             let Some((last, ..)) = chunk.last() else { break };
             serials = last + 1..=*serials.end();
             let own = chunk.iter().filter(|(_, scope, _)| *scope == Scope::Bundle(db));
@@ -270,7 +270,7 @@ impl Tracking {
 
     /// The keys that have these orders, each once.
     pub(crate) fn keys_with(&self, db: u8, orders: &[u64]) -> Vec<Bytes> {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let entries = orders.iter().flat_map(|order| table.among(Scope::Bundle(db), *order..=*order));
         let mut keys = Vec::from_iter(entries.map(|(key, _)| key.clone()));
         keys.dedup();
@@ -280,7 +280,7 @@ impl Tracking {
     /// Invalidates the entries of a key that have read another `revision`, a number that each write of the key changes.
     /// Entries after `last_serial` may have seen a later state than the caller, so they stay.
     pub(crate) fn compare(&self, db: u8, key: &Bytes, revision: u64, last_serial: Serial) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         for serial in table.serials_of(Scope::Bundle(db), key) {
             let is_stale = |entry: &Entry| entry.revision != revision && !entry.is_shielded;
             if serial <= last_serial && table.get(serial).is_some_and(is_stale) {

@@ -14,18 +14,17 @@ use dkvs_commands::transaction::Rewrite;
 
 use super::table::{Entry, Scope};
 use super::{TrackedCommand, Tracking};
-use crate::lock;
 
 impl Tracking {
     pub(crate) fn shield(&self, db: u8, key: &Bytes, writer: &TrackedCommand) {
-        if let Some((_, entry)) = lock(&self.table).find(Scope::Bundle(db), key, writer.reader.id) {
+        if let Some((_, entry)) = self.table.lock().find(Scope::Bundle(db), key, writer.reader.id) {
             entry.is_shielded = true;
         }
     }
 
     /// Ends the shield after a commit that has failed, or whose outcome is unknown.
     pub(crate) fn unshield(&self, db: u8, key: &Bytes, writer: &TrackedCommand) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let Some((serial, _)) = table.find(Scope::Bundle(db), key, writer.reader.id) else { return };
         if let Some((_, entry)) = table.remove(serial) {
             self.add_followed(&mut table, db, key, Entry { is_shielded: false, ..entry });
@@ -34,7 +33,7 @@ impl Tracking {
 
     /// Ends the shield after a commit that is decided.
     pub(crate) fn follow_own_write(&self, db: u8, key: &Bytes, writer: &TrackedCommand, rewrite: Rewrite) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let Some((serial, entry)) = table.find(Scope::Bundle(db), key, writer.reader.id) else { return };
         if entry.revision == rewrite.replaced {
             table.remove(serial);

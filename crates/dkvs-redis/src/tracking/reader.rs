@@ -1,15 +1,15 @@
 //! A connection with tracking on, and the routing of its invalidations.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use dkvs_metrics::Budget;
 use dkvs_transaction::tracked::Tracked;
+use parking_lot::Mutex;
 
 use crate::clients::Client;
 use crate::invalidations::Notice;
-use crate::lock;
 
 /// A connection's tracking, from `CLIENT TRACKING ON` to the next `OFF`.
 pub(crate) struct Reader {
@@ -53,23 +53,23 @@ impl Reader {
     }
 
     pub(crate) fn redirect_to(&self, target: Option<&Arc<Client>>) {
-        *lock(&self.redirect) =
+        *self.redirect.lock() =
             target.map(|client| Redirect { id: client.id, client: Arc::downgrade(client) });
     }
 
     /// The id of the connection that gets its invalidations, if that is another one.
     pub(crate) fn redirect(&self) -> Option<u64> {
-        lock(&self.redirect).as_ref().map(|redirect| redirect.id)
+        self.redirect.lock().as_ref().map(|redirect| redirect.id)
     }
 
     pub(crate) fn is_redirect_broken(&self) -> bool {
-        lock(&self.redirect).as_ref().is_some_and(|redirect| self.target(redirect).is_none())
+        self.redirect.lock().as_ref().is_some_and(|redirect| self.target(redirect).is_none())
     }
 
     /// The connection of a redirect, unless it has closed, or `AUTH` has put the two into different teams.
     fn target(&self, redirect: &Redirect) -> Option<Arc<Client>> {
-        let limit = self.client.about().limit();
-        redirect.client.upgrade().filter(|target| target.about().limit() == limit)
+        let limit = self.client.about.lock().limit();
+        redirect.client.upgrade().filter(|target| target.about.lock().limit() == limit)
     }
 
     /// Keeps later broadcasts behind the reply to the command with this number, which they may make stale.
@@ -82,7 +82,7 @@ impl Reader {
         if self.is_off() {
             return;
         }
-        let redirect = lock(&self.redirect).clone();
+        let redirect = self.redirect.lock().clone();
         match redirect.map(|redirect| self.target(&redirect).ok_or(redirect.id)) {
             None => tell(&self.client, Notice::Stale(keys), after, budget),
             // The reply goes to another connection, so this notice has none to wait for.
@@ -120,7 +120,7 @@ impl TrackedCommand {
 /// Queues a notice, or closes the connection if the client does not read. That is safe, because a client empties its
 /// cache when its connection ends.
 fn tell(client: &Client, notice: Notice, after: u64, budget: &Budget) {
-    if !client.about().takes_pushes() || client.closed.is_cancelled() {
+    if !client.about.lock().takes_pushes() || client.closed.is_cancelled() {
         return;
     }
     if client.invalidations.push(notice, after, budget).is_err() {

@@ -26,8 +26,6 @@ use dkvs_proto::message::barrier::{ChangeCursor, KeyHash};
 
 use crate::kind::RecordKind;
 
-const LEN_DEFAULT: usize = 4_096;
-
 pub(super) struct ChangeLog {
     end: ChangeCursor,
     /// The last changes before `end`, the oldest first.
@@ -39,15 +37,10 @@ pub(super) struct ChangeLog {
 
 impl ChangeLog {
     /// Creates an empty log. `salt` must be random, and new at each start.
-    pub(super) fn new(salt: EntryHash, contexts: Arc<ContextKeys>) -> Self {
+    pub(super) fn new(salt: EntryHash, contexts: Arc<ContextKeys>, len_max: usize) -> Self {
         let [a, b, c, d, e, f, g, h, ..] = *salt.as_bytes();
         let end = ChangeCursor { log: u64::from_be_bytes([a, b, c, d, e, f, g, h]), count: 0 };
-        Self { end, recent: VecDeque::new(), len_max: LEN_DEFAULT, contexts }
-    }
-
-    pub(super) fn limit(&mut self, len_max: usize) {
-        self.len_max = len_max.max(1);
-        self.reset();
+        Self { end, recent: VecDeque::new(), len_max, contexts }
     }
 
     pub(super) fn end(&self) -> ChangeCursor {

@@ -1,6 +1,5 @@
 //! The durability that a write requests, and the commit that its reply must therefore wait for.
 
-use dkvs_proto::message;
 use dkvs_proto::message::replica::Cause;
 use dkvs_storage::Durability;
 
@@ -10,7 +9,7 @@ use super::{Replica, ReplicaError, ReplicaState};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteOptions {
     /// The required durability, if above the server's own level.
-    pub durability: message::Durability,
+    pub durability: Durability,
     /// Whether this is a client's value or a background write, which may use the reserved disk space.
     pub cause: Cause,
     /// The copies that the request asks for; see [`Entry::copies`](dkvs_core::causal::entry::Entry::copies).
@@ -19,24 +18,14 @@ pub struct WriteOptions {
 
 impl WriteOptions {
     /// The options for repairs and other background writes.
-    pub const BACKGROUND: Self =
-        Self { durability: message::Durability::Memory, cause: Cause::Background, copies: 0 };
-}
-
-/// Converts a durability level from the wire to the store's type.
-pub(crate) fn level(asked: message::Durability) -> Durability {
-    match asked {
-        message::Durability::Memory => Durability::Memory,
-        message::Durability::Interval => Durability::Interval,
-        message::Durability::Fsync => Durability::Fsync,
-    }
+    pub const BACKGROUND: Self = Self { durability: Durability::Memory, cause: Cause::Background, copies: 0 };
 }
 
 impl Replica {
     /// Returns the commit that a reply must wait for, if its write is in commit `newest`. Asks for another commit if
     /// the write needs more than the server's own durability.
     pub(super) fn require_commit(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {
-        let commit = state.commits.require_commit(newest, level(options.durability));
+        let commit = state.commits.require_commit(newest, options.durability);
         if state.commits.is_asked_for() {
             self.wake_commit_task();
         }
@@ -46,7 +35,7 @@ impl Replica {
     /// Requests that the next commit be synced, whatever the configured durability, and returns that commit.
     pub(super) fn sync_next(&self, state: &mut ReplicaState) -> u64 {
         self.wake_commit_task();
-        let synced = WriteOptions { durability: message::Durability::Fsync, ..WriteOptions::BACKGROUND };
+        let synced = WriteOptions { durability: Durability::Fsync, ..WriteOptions::BACKGROUND };
         self.require_commit(state, state.commits.next(), synced)
     }
 
@@ -56,8 +45,7 @@ impl Replica {
         let commit = {
             let state = &mut *self.state.borrow_mut();
             let newest = state.newest_commit();
-            let durability =
-                if is_durable { message::Durability::Fsync } else { message::Durability::Memory };
+            let durability = if is_durable { Durability::Fsync } else { Durability::Memory };
             self.require_commit(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND })
         };
         Ok(self.done(commit).await?)

@@ -122,6 +122,8 @@ const SWEEP_READS_MAX: usize = 2;
 /// The settings of a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
+    /// How many changes the log for read barriers holds.
+    pub change_log_len_max: usize,
     /// The durability of every write before its acknowledgement.
     pub durability: Durability,
     /// The capacity of the record cache.
@@ -315,7 +317,7 @@ impl Replica {
             commits: Commits::new(config.durability),
             identity,
             corruption: RepairList::new(damaged),
-            change_log: ChangeLog::new(salt, config.keys.contexts()),
+            change_log: ChangeLog::new(salt, config.keys.contexts(), config.change_log_len_max),
             loading: Loading::new(),
             notes: Batch::new(),
             closing_notes: BTreeMap::new(),

@@ -258,11 +258,6 @@ impl Replica {
         Ok((self.fetch(key).await?, permit))
     }
 
-    /// Sets how many changes the log for read barriers holds.
-    pub fn limit_change_log(&self, len_max: usize) {
-        self.state.borrow_mut().change_log.limit(len_max);
-    }
-
     /// The end of the change log, and the keys whose answers to a client's read have changed since a cursor. `None`
     /// means that any key may have changed.
     ///

@@ -11,10 +11,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::manifest::BlobFile;
@@ -93,11 +94,11 @@ impl Blobs {
     }
 
     fn kept_open(&self, id: u64) -> Result<Arc<BlobReader>, StoreError> {
-        if let Some((_, file)) = self.open_files().iter().find(|(other, _)| *other == id) {
+        if let Some((_, file)) = self.open_files.lock().iter().find(|(other, _)| *other == id) {
             return Ok(file.clone());
         }
         let file = Arc::new(self.open_file(id)?);
-        let mut open_files = self.open_files();
+        let mut open_files = self.open_files.lock();
         if open_files.len() == OPEN_FILES_MAX {
             open_files.pop_front();
         }
@@ -105,12 +106,8 @@ impl Blobs {
         Ok(file)
     }
 
-    fn open_files(&self) -> MutexGuard<'_, OpenFiles> {
-        self.open_files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn close(&self, id: u64) {
-        self.open_files().retain(|(other, _)| *other != id);
+        self.open_files.lock().retain(|(other, _)| *other != id);
     }
 
     pub(crate) fn open_file(&self, id: u64) -> Result<BlobReader, StoreError> {

@@ -53,7 +53,7 @@ impl BlobGc {
         // An earlier slice whose save has failed has not freed its files yet.
         engine.save()?;
         self.stuck.retain(|_, since| since.elapsed() < STUCK_PAUSE);
-        let chosen = choose(&engine.catalog().blobs, self, budget);
+        let chosen = choose(&engine.catalog.lock().blobs, self, budget);
         if chosen.is_empty() {
             return Ok(false);
         }

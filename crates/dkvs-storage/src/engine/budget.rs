@@ -9,8 +9,9 @@
 //! | is quiet | a fifth of them |
 //! | nears the end of its disk | half of the space that is left for new data |
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::files::Dir;
 
@@ -49,12 +50,12 @@ impl Planner {
     }
 
     pub(crate) fn has_flushed(&self) {
-        *self.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.last_flush.lock() = Instant::now();
     }
 
     pub(crate) fn budget(&self, reserved_bytes: u64) -> GarbageBudget {
         let free = self.dir.free_bytes().unwrap_or(u64::MAX);
-        let last_flush = *self.last_flush.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_flush = *self.last_flush.lock();
         GarbageBudget {
             is_quiet: last_flush.elapsed() >= self.quiet_after,
             free_bytes: free.saturating_sub(FREE_BYTES_KEPT),

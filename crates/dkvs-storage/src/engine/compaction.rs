@@ -184,7 +184,7 @@ impl<'a> Compactor<'a> {
         }
         let output = output.finish()?.inspect(|table| table.file.keep(true));
 
-        let mut catalog = engine.catalog();
+        let mut catalog = engine.catalog.lock();
         catalog.replaced_tables.extend_from_slice(&version.tables[inputs.clone()]);
         catalog.has_changed = true;
         engine.trees[tree].replace(&version, inputs, output);

@@ -53,7 +53,7 @@ impl Engine {
             return self.save();
         }
         let mut edit = EngineEdit::new(self);
-        let has_blobs = self.catalog().blobs.values().any(|file| file.live > 0);
+        let has_blobs = self.catalog.lock().blobs.values().any(|file| file.live > 0);
         let stride = (memtable.len() / SAMPLES).max(1) as u64;
         // The sample begins at a pseudo-random offset, so that successive flushes sample different keys.
         let mut numbers = xxh3_64(&next_commit.to_le_bytes()) % stride..;
@@ -134,7 +134,7 @@ impl<'a> EngineEdit<'a> {
         let tables: Vec<_> = tables.collect::<Result<_, _>>()?;
         let written = blobs.finish()?;
 
-        let mut catalog = engine.catalog();
+        let mut catalog = engine.catalog.lock();
         for ((tree, edit), table) in engine.trees.iter().zip(trees).zip(tables) {
             if next_commit.is_some() {
                 tree.is_growing.store(table.is_some(), Ordering::Relaxed);

@@ -44,10 +44,11 @@ pub(crate) mod hit_rate;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::mem::take;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use self::blob::Blobs;
 use self::compaction::Debt;
@@ -135,7 +136,7 @@ impl Engine {
 
     /// Begins to read the newest state.
     pub(crate) fn reader(&self) -> Reader<'_> {
-        Reader { engine: self, _pointers: self.pointers.read().unwrap_or_else(PoisonError::into_inner) }
+        Reader { engine: self, _pointers: self.pointers.read() }
     }
 
     /// Reads a short value from the page cache. While most gets need the disk, it does not try: each attempt would
@@ -173,7 +174,7 @@ impl Engine {
 
     /// Writes the manifest if anything has changed, and deletes the files that it no longer lists.
     fn save(&self) -> Result<(), StoreError> {
-        let mut catalog = self.catalog();
+        let mut catalog = self.catalog.lock();
         if !catalog.has_changed {
             return Ok(());
         }
@@ -195,17 +196,13 @@ impl Engine {
         }
         // Taking the write lock waits for all current readers. Later readers find no pointer into these files.
         if !blobs.is_empty() {
-            drop(self.pointers.write().unwrap_or_else(PoisonError::into_inner));
+            drop(self.pointers.write());
         }
         blobs.into_iter().try_for_each(|id| self.blobs.remove(id))
     }
 
     fn tree_bytes(&self) -> impl Iterator<Item = u64> {
         self.trees.iter().map(|tree| tree.version().disk_bytes())
-    }
-
-    fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,10 +6,11 @@
 //! A tree counts its live data in *weight*, an estimate of an entry's bytes on disk.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 
 use super::value::Value;
 use crate::table::Table;
@@ -78,7 +79,7 @@ impl Tree {
     }
 
     pub(crate) fn version(&self) -> Arc<TreeVersion> {
-        Arc::clone(&self.version.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.version.read())
     }
 
     pub(crate) fn get(&self, key: &[u8], wait: Wait) -> Result<Option<Value>, StoreError> {
@@ -86,7 +87,7 @@ impl Tree {
             Wait::ForDisk => self.version().get(key, wait),
             // The last holder of a version deletes its files, which may block. Borrowing under the lock ensures that
             // this thread is not that holder.
-            Wait::Never => self.version.read().unwrap_or_else(PoisonError::into_inner).get(key, wait),
+            Wait::Never => self.version.read().get(key, wait),
         }
     }
 
@@ -159,7 +160,7 @@ impl Tree {
     }
 
     fn change(&self, change: impl FnOnce(&mut TreeVersion)) {
-        change(Arc::make_mut(&mut self.version.write().unwrap_or_else(PoisonError::into_inner)));
+        change(Arc::make_mut(&mut self.version.write()));
     }
 }
 

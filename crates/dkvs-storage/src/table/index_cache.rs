@@ -4,8 +4,10 @@
 //! each table has a slot for each of its sections. The cache only queues the full slots, and evicts them by CLOCK.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use parking_lot::{Mutex, RwLock};
 
 use super::index::Index;
 
@@ -38,7 +40,7 @@ impl IndexCache {
     }
 
     pub(super) fn insert(&self, slots: &Arc<[IndexSlot]>, section: usize, index: Index) {
-        let mut clock = self.lock();
+        let mut clock = self.clock.lock();
         if !clock.replace(&slots[section], Some(index)) {
             clock.queue.push_back((Arc::clone(slots), section));
         }
@@ -59,18 +61,14 @@ impl IndexCache {
     /// Frees the indexes of a table that nobody reads any more.
     pub(super) fn remove(&self, slots: &[IndexSlot]) {
         for slot in slots {
-            let mut clock = self.lock();
+            let mut clock = self.clock.lock();
             clock.removed += usize::from(clock.replace(slot, None));
         }
-        let mut clock = self.lock();
+        let mut clock = self.clock.lock();
         if clock.removed > clock.queue.len() / 2 {
             clock.queue.retain(|(slots, section)| slots[*section].peek(|_| ()).is_some());
             clock.removed = 0;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, EvictionClock> {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -81,7 +79,7 @@ impl IndexSlot {
     }
 
     fn peek<A>(&self, look: impl FnOnce(&Index) -> A) -> Option<A> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(look)
+        self.index.read().as_ref().map(look)
     }
 }
 
@@ -90,7 +88,7 @@ impl EvictionClock {
     fn replace(&mut self, slot: &IndexSlot, new: Option<Index>) -> bool {
         let weight = |index: &Index| index.byte_len() as u64 + ENTRY_OVERHEAD;
         self.bytes += new.as_ref().map_or(0, weight);
-        let old = std::mem::replace(&mut *slot.index.write().unwrap_or_else(PoisonError::into_inner), new);
+        let old = std::mem::replace(&mut *slot.index.write(), new);
         self.bytes -= old.as_ref().map_or(0, weight);
         old.is_some()
     }
@@ -139,6 +137,6 @@ mod tests {
             cache.remove(&merged);
         }
         assert!(lasting[0].peek(|_| ()).is_some());
-        assert!(cache.lock().queue.len() <= 2);
+        assert!(cache.clock.lock().queue.len() <= 2);
     }
 }

@@ -31,9 +31,9 @@ use dkvs_proto::message::front_end::{ForwardOutcome, ForwardedBatch};
 
 use self::encoding::{decode_results, encode_transaction};
 pub(crate) use self::routes::Routes;
+use crate::Transactions;
 use crate::jobs::{Procedure, StepSize};
 use crate::queue::Queue;
-use crate::{Transactions, lock};
 
 /// The most transactions and bytes in a forwarded batch.
 const COUNT_MAX: usize = 1_024;
@@ -76,7 +76,7 @@ impl Transactions {
             return false;
         }
         // The writer's commits outdate it.
-        lock(&self.forecasts).take(&queue.name);
+        self.forecasts.lock().take(&queue.name);
 
         let batch = ForwardedBatch { db, id: self.routes.next_id(db), scripts: Vec::new(), transactions };
         let id = batch.id;

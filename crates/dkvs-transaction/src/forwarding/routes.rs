@@ -4,15 +4,15 @@
 //! elsewhere too. A front end that is alone commits by itself, which saves a hop and keeps its page cache current.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_commands::transaction::RECEIPT_MS;
 use dkvs_proto::message::front_end::BatchId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::jobs::Transaction;
-use crate::lock;
 
 /// A spell lasts this long after the last sign of another front end. A failure interrupts it for as long.
 const SPELL: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ impl Routes {
     /// The bundles whose spell has ended since the last call. Their receipts count as gone.
     pub(super) fn take_unused(&self) -> Vec<u8> {
         let mut unused = Vec::new();
-        for (db, route) in &mut *lock(&self.by_db) {
+        for (db, route) in &mut *self.by_db.lock() {
             if !is_within(route.contended_at, SPELL) && std::mem::take(&mut route.is_used) {
                 route.receipt_at = None;
                 unused.push(*db);
@@ -114,7 +114,7 @@ impl Routes {
     }
 
     fn with<A>(&self, db: u8, work: impl FnOnce(&mut Route) -> A) -> A {
-        work(lock(&self.by_db).entry(db).or_default())
+        work(self.by_db.lock().entry(db).or_default())
     }
 }
 

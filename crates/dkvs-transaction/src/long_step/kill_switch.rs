@@ -1,15 +1,13 @@
 //! Decides between `SCRIPT KILL` and the commit of a *long step*, a large script or transaction that blocks its
 //! register. Whichever comes first excludes the other.
 
-use std::sync::Mutex;
-
 use dkvs_core::numbering;
 use dkvs_proto::message::front_end::LongStepReport;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::failure::Failure;
 use crate::jobs::Transaction;
-use crate::lock;
 
 pub(crate) const KILLED: Failure =
     Failure::fixed("ERR Script killed by user with SCRIPT KILL. It had no effect");
@@ -58,7 +56,7 @@ impl KillSwitch {
 
     /// Returns whether the step is now sure to have no effect.
     pub(crate) fn kill(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if self.script_sha.is_some() && *state == StepState::Running {
             tracing::warn!(
                 db = numbering::number_of_stored(self.db),
@@ -81,7 +79,7 @@ impl KillSwitch {
     }
 
     fn enter(&self, next: StepState) -> Result<(), Failure> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if *state == StepState::Killed {
             return Err(KILLED);
         }

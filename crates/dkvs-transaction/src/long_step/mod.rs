@@ -18,7 +18,7 @@ pub(crate) mod kill_switch;
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dkvs_commands::tree::{LongAttempt, StepLimits};
@@ -26,14 +26,15 @@ use dkvs_driver::attempt::RegisterTransaction;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use self::kill_switch::KillSwitch;
 use crate::batch::{Batch, Ran};
 use crate::failure::{Failure, FailureKind};
+use crate::jobs;
 use crate::machine::long_worker::{Event, LongWorker};
-use crate::{jobs, lock};
 
 const TIME_MAX: Duration = Duration::from_secs(600);
 
@@ -99,7 +100,7 @@ impl LongSteps {
     pub(crate) fn list(&self, db: u8, transaction: &jobs::Transaction) -> Arc<KillSwitch> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let switch = Arc::new(KillSwitch::new(id, db, transaction));
-        let mut switches = lock(&self.switches);
+        let mut switches = self.switches.lock();
         switches.retain(|other| other.strong_count() > 0);
         switches.push(Arc::downgrade(&switch));
         switch
@@ -123,7 +124,7 @@ impl LongSteps {
     }
 
     fn switches(&self) -> Vec<Arc<KillSwitch>> {
-        lock(&self.switches).iter().filter_map(Weak::upgrade).collect()
+        self.switches.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }
 

@@ -5,16 +5,16 @@
 //! So a slow script delays the others only for a moment.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::lock;
 use crate::machine::workers::{LOST, THREADS_MAX, Workers};
 
 /// How long the *supervisor*, the task that starts workers and delivers their results, waits for a worker.
@@ -56,7 +56,7 @@ impl WorkQueue {
             Box::new(move || drop(caller.send(result)))
         };
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.waiting.push_back(Box::new(work));
             if !std::mem::replace(&mut state.is_supervised, true) {
                 tokio::spawn(self.clone().supervise());
@@ -70,7 +70,7 @@ impl WorkQueue {
         let mut running = FuturesUnordered::new();
         loop {
             let (done, has_waiting) = {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 state.is_supervised = !state.waiting.is_empty() || !running.is_empty();
                 (std::mem::take(&mut state.done), !state.waiting.is_empty())
             };
@@ -86,16 +86,16 @@ impl WorkQueue {
             }
             if let Ok(Some(Err(failure))) = timeout(DELAY_MAX, running.next()).await {
                 tracing::warn!(error = failure.text(), "a worker of the Redis front end has failed");
-                lock(&self.state).waiting.clear();
+                self.state.lock().waiting.clear();
             }
         }
     }
 
     fn drain(&self) {
         loop {
-            let Some(work) = lock(&self.state).waiting.pop_front() else { return };
+            let Some(work) = self.state.lock().waiting.pop_front() else { return };
             let tell = work();
-            lock(&self.state).done.push(tell);
+            self.state.lock().done.push(tell);
         }
     }
 }

@@ -9,7 +9,7 @@
 //! A front end that has made a bundle grow pursues the goals itself, so eviction alternates with the writes wherever
 //! they arrive. From a bundle that nobody writes, the front end on duty evicts, and so do those of the owners.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_commands::transaction::chunks_added;
@@ -18,10 +18,11 @@ use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::Transactions;
 use crate::jobs::PurgeBacklog;
-use crate::{Transactions, lock};
 
 /// The pause between two polls. It matches the pause between an owner's eviction passes.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -73,7 +74,7 @@ impl BundleSizes {
     }
 
     fn state(&self, db: u8) -> MutexGuard<'_, BundleState> {
-        lock(&self.states[usize::from(db)])
+        self.states[usize::from(db)].lock()
     }
 }
 

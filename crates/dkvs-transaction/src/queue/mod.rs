@@ -11,16 +11,15 @@ mod clearance;
 mod serve;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Mutex;
 
 use dkvs_core::key_queue::KeyQueue;
 use dkvs_core::keyspace::RegisterName;
+use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::batch::Ahead;
 use crate::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
-use crate::lock;
 use crate::long_step::TICK;
 
 /// The most ticks of the event loop for which a queue gathers transactions between two steps.
@@ -47,7 +46,7 @@ pub(crate) struct PurgeBudget(Option<usize>);
 impl Arrivals {
     /// Returns whether the register has no task yet. The caller must then start one.
     pub(crate) fn push(&self, name: RegisterName, queued: QueuedTransaction) -> bool {
-        lock(&self.0).push(name, queued)
+        self.0.lock().push(name, queued)
     }
 }
 
@@ -57,7 +56,7 @@ impl<'a> Queue<'a> {
     }
 
     pub(crate) fn take_arrivals(&mut self) {
-        self.waiting.extend(lock(&self.arrivals.0).take(&self.name, |_| true));
+        self.waiting.extend(self.arrivals.0.lock().take(&self.name, |_| true));
     }
 
     /// Lets the connections send their replies and read, for as long as each tick brings further transactions. Those
@@ -78,7 +77,7 @@ impl<'a> Queue<'a> {
 
     /// Gives up the register if nothing waits for it, so that the next arrival starts a new task.
     pub(crate) fn try_release(&self) -> bool {
-        self.waiting.is_empty() && lock(&self.arrivals.0).try_release(&self.name)
+        self.waiting.is_empty() && self.arrivals.0.lock().try_release(&self.name)
     }
 
     /// Sets how the first `count` transactions run from now on.

@@ -15,7 +15,7 @@ use crate::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Tran
 use crate::reply_budget::Charged;
 use crate::step::repeat::{Next, WaitFor};
 use crate::tracked::Tracked;
-use crate::{RETRY_PAUSE, Transactions, lock, reply_budget};
+use crate::{RETRY_PAUSE, Transactions, reply_budget};
 
 /// The pause between the reads of a key that has just expired, while a full disk refuses its deletion.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(100);
@@ -146,7 +146,7 @@ impl Transactions {
             Next::Wait(WaitFor::LongStep) => {
                 // This advice makes the next step begin by asking the proposer to reserve the register. While the long
                 // step lasts, that request fails more cheaply than a commit would.
-                lock(&self.forecasts).put(&queue.name, Forecast::CONTENDED);
+                self.forecasts.lock().put(&queue.name, Forecast::CONTENDED);
                 sleep(RETRY_PAUSE).await;
             }
             Next::Wait(WaitFor::Expiry) => sleep(EXPIRY_PAUSE).await,

@@ -9,10 +9,10 @@ use dkvs_proto::page::Descriptor;
 use super::Step;
 use super::repeat::Ended;
 use super::undecided::{Sent, await_outcome};
+use crate::Transactions;
 use crate::batch::{Batch, Ran};
 use crate::hooks::{CommitStatus, Notes, Roots};
 use crate::queue::Queue;
-use crate::{Transactions, lock};
 
 impl Step<'_> {
     /// Stores the result of an attempt, if the snapshot is still current.
@@ -64,7 +64,7 @@ impl Step<'_> {
                 } else {
                     forecast
                 };
-                lock(&self.transactions.forecasts).put(&queue.name, forecast);
+                self.transactions.forecasts.lock().put(&queue.name, forecast);
                 let evictions_owed = cache.map_or(0, |after| {
                     let before = batch.snapshot.slot.value.as_ref().and_then(Descriptor::of);
                     self.transactions.note_growth(&queue.name, before, after)

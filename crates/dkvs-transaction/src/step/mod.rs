@@ -36,7 +36,7 @@ use crate::failure::Failure;
 use crate::jobs::{Job, StepSize};
 use crate::long_step::kill_switch::KillSwitch;
 use crate::queue::Queue;
-use crate::{Transactions, lock, reply_budget};
+use crate::{Transactions, reply_budget};
 
 struct Step<'a> {
     transactions: &'a Transactions,
@@ -91,7 +91,7 @@ impl<'a> Step<'a> {
         let permit = permit.map_err(|failure| Next::failure(queue.waiting.len(), failure))?;
         let register =
             transactions.cluster.register_named(&queue.name, permit.as_ref().map(|permit| permit.timeout));
-        let forecast = lock(&transactions.forecasts).take(&queue.name);
+        let forecast = transactions.forecasts.lock().take(&queue.name);
         let (transaction, runner) = match switch {
             None => (
                 RegisterTransaction::new(register.unless_held(), forecast),

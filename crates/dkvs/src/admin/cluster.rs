@@ -18,7 +18,6 @@
 //! The free functions here only compute layouts. A command given during a change replaces that change's goal.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 pub use dkvs_core::membership::view::{ChangeError, Layout, View};
@@ -38,6 +37,7 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change, ClusterRepor
 use dkvs_proto::message::view::{LayoutReport, NameReport};
 use dkvs_proto::message::{Answer, Refusal};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -149,7 +149,7 @@ impl Client {
                 };
                 // The client's ring may be stale: the server that confirmed it may have missed the change in which the
                 // servers in `elsewhere` left.
-                self.driver.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
+                self.driver.follow_any(&snapshot, elsewhere.into_inner()).await;
                 if self.driver.snapshot().ring.epoch() <= snapshot.ring.epoch() {
                     return Err(error);
                 }
@@ -216,7 +216,7 @@ impl Client {
                     }
                     Answer::Admin(AdminAnswer::Refused(refusal)) => {
                         if matches!(refusal, Refusal::WrongRing { ring } if ring != snapshot.ring.id()) {
-                            dkvs_driver::lock(elsewhere).push(server);
+                            elsewhere.lock().push(server);
                         }
                         Err(OwnerReport::Failed(FailureReason::from(&refusal)))
                     }

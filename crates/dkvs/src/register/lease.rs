@@ -5,12 +5,13 @@
 //! they run the request, which is later. So the holder gives up before anybody else can get the lock, unless its
 //! process is frozen.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
+use dkvs_driver::RegisterDriver;
 use dkvs_driver::error::Error;
-use dkvs_driver::{RegisterDriver, lock};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -71,7 +72,7 @@ impl LockGuard {
     /// Whether the lock is [lost](LockGuard::lost).
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        *lock(&self.lease.until) <= Instant::now()
+        *self.lease.until.lock() <= Instant::now()
     }
 
     /// Completes when the lease could not be renewed, and only a fifth of it is left: stop the work then. It also
@@ -97,7 +98,7 @@ impl Lease {
     async fn ended(&self) {
         loop {
             let shortened = self.shortened.notified();
-            let until = *lock(&self.until);
+            let until = *self.until.lock();
             if until <= Instant::now() {
                 return;
             }
@@ -107,7 +108,7 @@ impl Lease {
 
     /// Moves the end of the lease to `next`. Returns false if the lease has ended.
     fn set(&self, next: Instant) -> bool {
-        let mut until = lock(&self.until);
+        let mut until = self.until.lock();
         if *until > Instant::now() && std::mem::replace(&mut *until, next) > next {
             self.shortened.notify_waiters();
         }

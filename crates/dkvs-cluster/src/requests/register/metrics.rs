@@ -1,7 +1,6 @@
 //! The metrics of registers. The server's thread updates them, and any thread may read them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dkvs_core::numbering;
@@ -9,6 +8,7 @@ use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Gauge, Level, Metric};
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
 use dkvs_replica::Totals;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::Registers;
@@ -92,15 +92,15 @@ impl RegisterMetrics {
     }
 
     pub(crate) fn largest(&self) -> Largest {
-        self.largest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.largest.lock().clone()
     }
 
     pub(super) fn set_largest(&self, largest: Largest) {
-        *self.largest.lock().unwrap_or_else(PoisonError::into_inner) = largest;
+        *self.largest.lock() = largest;
     }
 
     fn bundles(&self) -> Vec<BundleSize> {
-        self.bundles.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.bundles.lock().clone()
     }
 
     pub(crate) fn levels(&self) -> [Level; 5] {
@@ -189,7 +189,7 @@ impl Registers {
             for bundle in &mut bundles {
                 bundle.db = numbering::number_of_stored(bundle.db);
             }
-            *self.metrics.bundles.lock().unwrap_or_else(PoisonError::into_inner) = bundles;
+            *self.metrics.bundles.lock() = bundles;
             sleep(PUBLISH_PAUSE).await;
         }
     }

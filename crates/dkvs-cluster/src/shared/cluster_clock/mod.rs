@@ -7,8 +7,8 @@
 pub(crate) mod witness;
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
@@ -16,6 +16,7 @@ use dkvs_core::register::clocks::{Clocks, TOLERANCE_MS, Time, WITNESSES_MAX};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all_local;
 use dkvs_replica::{Clock, WallClock};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -80,7 +81,7 @@ impl ClusterClock {
 
     /// The best estimate of the time. It is the local clock until a witness has answered.
     pub(crate) fn time(&self) -> Time {
-        self.heard().clocks.time((self.wall)(), (self.steady)())
+        self.heard.lock().clocks.time((self.wall)(), (self.steady)())
     }
 
     /// The time, if it is confirmed well enough to base decisions on. A server without peers trusts its own clock.
@@ -89,7 +90,7 @@ impl ClusterClock {
     /// this machine may have been suspended.
     pub(crate) fn confirmed_time(&self, peers: &Peers) -> Option<Time> {
         let time = self.time();
-        let heard = self.heard();
+        let heard = self.heard.lock();
         if !time.is_own() && distance(self.origin(), heard.origin) > TOLERANCE_MS {
             self.jumped.notify_one();
             return None;
@@ -123,7 +124,7 @@ impl ClusterClock {
         if distance(origin, self.accepted_origin.load(Ordering::Relaxed)) <= ROUNDING_MS {
             return wall_ms;
         }
-        let heard = self.heard();
+        let heard = self.heard.lock();
         let time = heard.clocks.time(wall_ms, steady);
         if time.is_own() {
             self.accepted_origin.store(origin, Ordering::Relaxed);
@@ -140,15 +141,15 @@ impl ClusterClock {
             let origin = self.origin();
             let witnesses = candidates(&peers).into_iter().take(WITNESSES_MAX);
             join_all_local(witnesses.map(|witness| self.ask(&peers, witness))).await;
-            self.heard().origin = origin;
-            if self.heard().clocks.is_empty() {
+            self.heard.lock().origin = origin;
+            if self.heard.lock().clocks.is_empty() {
                 sleep(FIRST_PAUSE).await;
                 continue;
             }
-            self.heard().is_enough = true;
+            self.heard.lock().is_enough = true;
             for _ in 0..POLL_PINGS {
                 let has_jumped = timeout(ping_interval, self.jumped.notified()).await.is_ok();
-                if has_jumped || !self.heard().clocks.all_agree((self.wall)(), (self.steady)()) {
+                if has_jumped || !self.heard.lock().clocks.all_agree((self.wall)(), (self.steady)()) {
                     break;
                 }
             }
@@ -171,7 +172,7 @@ impl ClusterClock {
             }
             self.change_samples().clocks.hear(peers.name(witness).clone(), wall_ms, sent, (self.steady)());
             let agrees = self.time().is_own();
-            self.heard().is_enough |= agrees;
+            self.heard.lock().is_enough |= agrees;
         }
     }
 
@@ -179,12 +180,8 @@ impl ClusterClock {
         (self.wall)().wrapping_sub(ms((self.steady)()))
     }
 
-    fn heard(&self) -> MutexGuard<'_, Heard> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change_samples(&self) -> MutexGuard<'_, Heard> {
-        let heard = self.heard();
+        let heard = self.heard.lock();
         self.accepted_origin.store(NO_ORIGIN, Ordering::Relaxed);
         heard
     }

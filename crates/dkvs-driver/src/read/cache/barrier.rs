@@ -21,7 +21,6 @@ use super::entry::{Cached, Fill, Hit};
 use super::feed::SentBarrier;
 use crate::driver::Driver;
 use crate::error::QuorumKind;
-use crate::lock;
 use crate::read::hedging::{Event, next_event};
 use crate::routing::distance::NEAR;
 use crate::routing::snapshot::Snapshot;
@@ -29,7 +28,7 @@ use crate::routing::snapshot::Snapshot;
 impl Driver {
     /// Runs `work` on the locked cache, and then sends the barriers that it needs. `None` for a client without a cache.
     pub(crate) fn with_cache<A>(&self, work: impl FnOnce(&mut ReadCache) -> A) -> Option<A> {
-        let mut cache = lock(self.read_cache()?);
+        let mut cache = self.read_cache()?.lock();
         let result = work(&mut cache);
         let needs_sender = cache.needs_sender();
         drop(cache);

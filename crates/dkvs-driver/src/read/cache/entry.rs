@@ -151,12 +151,6 @@ impl Hit {
     }
 }
 
-impl std::fmt::Debug for Hit {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Hit in batch {}", self.batch)
-    }
-}
-
 impl Fill {
     pub(super) fn new(key: CacheKey<'_>, hash: KeyHash, began: u64) -> Self {
         let key = OwnedKey { name: SmallVec::from_slice(key.name()), chosen: key.chosen().copied() };

@@ -2,16 +2,15 @@
 //! whether the key has changed.
 
 use std::future::poll_fn;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use futures::future::join;
+use parking_lot::Mutex;
 use tokio::time::timeout_at;
 
 use super::ReadCache;
 use super::entry::{CacheKey, Hit};
 use crate::driver::Driver;
-use crate::lock;
 use crate::quorum_keys::got::Got;
 use crate::read::options::{ReadOptions, ReadOutcome};
 use crate::routing::snapshot::{Chosen, Snapshot};
@@ -47,7 +46,7 @@ impl Driver {
             for (index, hit) in hits.iter().enumerate() {
                 let Some(hit) = hit else { continue };
                 match hit.got() {
-                    Some(got) if self.confirm(hit) => lock(&done)(index, ReadOutcome::Agreed(got.clone())),
+                    Some(got) if self.confirm(hit) => done.lock()(index, ReadOutcome::Agreed(got.clone())),
                     Some(_) | None => stale.push(index),
                 }
             }
@@ -69,7 +68,7 @@ impl Driver {
             return;
         }
         let keys: Vec<_> = indices.iter().map(|&index| keys[index].clone()).collect();
-        let done = |position: usize, outcome| lock(done)(indices[position], outcome);
+        let done = |position: usize, outcome| done.lock()(indices[position], outcome);
         // Even a single key is read as a batch. Its owners then leave out a long value, for which the caller has no
         // memory budget.
         Box::pin(self.read_keys(snapshot, &keys, true, options, done)).await;

@@ -96,12 +96,6 @@ impl Download {
         Some(Descriptor::of(value)?.root.count / if value.kind == Kind::SORTED_SET { 2 } else { 1 })
     }
 
-    /// The value of a bundle's key, in the form of a register's.
-    #[must_use]
-    pub fn versioned(value: Value, version: u64) -> Versioned {
-        Versioned::new(value, version)
-    }
-
     /// The next entries, one for each element or key. `None` after the last.
     ///
     /// # Errors

@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::driver::silent;
 use crate::error::{Error, OwnerReport, no_server};
 use crate::failure_reason::FailureReason;
-use crate::lock;
 use crate::register::{PageMemory, RegisterDriver};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
@@ -210,7 +209,7 @@ impl PageReader {
     /// Remembers the root of a bundle, and returns the one before.
     pub fn note_bundle(&self, value: Option<&Value>) -> Option<PageId> {
         let root = Descriptor::root_of(value.filter(|value| value.kind == Kind::BUNDLE))?;
-        lock(&self.memory()?.bundle_roots).insert(self.register.name[0], root)
+        self.memory()?.bundle_roots.lock().insert(self.register.name[0], root)
     }
 
     /// Fetches the whole tree.

@@ -59,12 +59,6 @@ pub(super) enum Caller {
     Stream(oneshot::Sender<(Kind, Bytes)>),
 }
 
-impl std::fmt::Debug for Responder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Responder for {:x}/{}", self.session, self.id)
-    }
-}
-
 impl Responder {
     /// Sends the answer. Retransmissions of a put get the same answer from now on.
     pub fn send(self, answer: &Answer) {

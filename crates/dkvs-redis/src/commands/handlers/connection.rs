@@ -52,7 +52,7 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     session.watch = None;
     session.subscriber = None;
     session.stop_tracking();
-    let mut about = session.client.about();
+    let mut about = session.client.about.lock();
     about.db = 0;
     about.name = Bytes::new();
     about.version = 2;
@@ -68,7 +68,7 @@ pub(crate) fn select(session: &mut Session, arguments: &[Bytes]) -> Answer {
     // Some clients ignore an error here and continue in database 0. So `SELECT` succeeds even if the cluster has no
     // registers.
     session.caller.db = databases::parse(&arguments[1])?;
-    session.client.about().db = session.caller.db;
+    session.client.about.lock().db = session.caller.db;
     Ok(Reply::OK)
 }
 
@@ -106,7 +106,7 @@ fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(
     }
     session.caller.role = Some(credential.role());
     session.caller.limit = credential.limit();
-    session.client.about().credential = Some(credential);
+    session.client.about.lock().credential = Some(credential);
     if let Some(subscriber) = &session.subscriber {
         subscriber.join(session.caller.team());
     }
@@ -116,7 +116,7 @@ fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(
 
 /// `ACL WHOAMI`
 pub(crate) fn whoami(session: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::text(session.client.about().user()))
+    Ok(Reply::text(session.client.about.lock().user()))
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`
@@ -156,7 +156,7 @@ pub(crate) fn hello(session: &mut Session, arguments: &[Bytes]) -> Answer {
     }
     session.version = version;
     let number = if version == Version::Two { 2 } else { 3 };
-    let mut about = session.client.about();
+    let mut about = session.client.about.lock();
     about.version = number;
     if let Some(name) = name {
         about.name = Bytes::copy_from_slice(name);
@@ -189,14 +189,14 @@ pub(crate) fn id(session: &mut Session, _: &[Bytes]) -> Answer {
 
 /// `CLIENT GETNAME`
 pub(crate) fn getname(session: &mut Session, _: &[Bytes]) -> Answer {
-    let name = session.client.about().name.clone();
+    let name = session.client.about.lock().name.clone();
     Ok(if name.is_empty() { Reply::Null } else { Reply::Bulk(name) })
 }
 
 /// `CLIENT SETNAME name`
 pub(crate) fn setname(session: &mut Session, arguments: &[Bytes]) -> Answer {
     check_name(&arguments[2])?;
-    session.client.about().name = Bytes::copy_from_slice(&arguments[2]);
+    session.client.about.lock().name = Bytes::copy_from_slice(&arguments[2]);
     Ok(Reply::OK)
 }
 
@@ -205,7 +205,7 @@ pub(crate) fn setinfo(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let option = &arguments[2];
     let value = &arguments[3];
     let shown = String::from_utf8_lossy(option);
-    let mut about = session.client.about();
+    let mut about = session.client.about.lock();
     let field = match () {
         () if is(option, "LIB-NAME") => &mut about.library,
         () if is(option, "LIB-VER") => &mut about.library_version,
@@ -229,13 +229,13 @@ fn request_len(arguments: &[Bytes]) -> usize {
 
 /// `CLIENT INFO`
 pub(crate) fn info(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    session.client.about().request_len = request_len(arguments);
+    session.client.about.lock().request_len = request_len(arguments);
     Ok(Reply::Verbatim(session.client.describe() + "\n"))
 }
 
 /// `CLIENT LIST [TYPE type] [ID id [id …]]`
 pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    session.client.about().request_len = request_len(arguments);
+    session.client.about.lock().request_len = request_len(arguments);
     let mut clients = session.visible_clients();
     match &arguments[2..] {
         [] => {}
@@ -258,7 +258,7 @@ fn keep_type(clients: &mut Vec<Arc<Client>>, kind: &[u8]) -> Result<(), Failure>
     if !["normal", "pubsub", "master", "slave", "replica"].iter().any(|known| is(kind, known)) {
         return Err(Failure::other(format_args!("Unknown client type '{}'", String::from_utf8_lossy(kind))));
     }
-    clients.retain(|client| is(kind, if client.about().is_subscriber() { "pubsub" } else { "normal" }));
+    clients.retain(|client| is(kind, if client.about.lock().is_subscriber() { "pubsub" } else { "normal" }));
     Ok(())
 }
 
@@ -291,7 +291,7 @@ pub(crate) fn kill(session: &mut Session, arguments: &[Bytes]) -> Answer {
                     let user = String::from_utf8_lossy(value);
                     return Err(Failure::other(format_args!("No such user '{user}'")));
                 }
-                chosen.retain(|client| client.about().user().as_bytes() == value);
+                chosen.retain(|client| client.about.lock().user().as_bytes() == value);
             }
             () if is(name, "SKIPME") && is(value, "yes") => skips_me = true,
             () if is(name, "SKIPME") && is(value, "no") => skips_me = false,
@@ -328,7 +328,7 @@ pub(crate) fn reply(session: &mut Session, arguments: &[Bytes]) -> Answer {
 
 /// `CLIENT NO-EVICT (ON | OFF)`
 pub(crate) fn no_evict(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    session.client.about().has_no_evict = is_on(&arguments[2])?;
+    session.client.about.lock().has_no_evict = is_on(&arguments[2])?;
     Ok(Reply::OK)
 }
 

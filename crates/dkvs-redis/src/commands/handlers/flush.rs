@@ -134,7 +134,7 @@ impl Flush<'_> {
         let may_have_deleted = outcomes.iter().any(|outcome| *outcome != RunOutcome::Untouched);
         self.may_have_deleted.fetch_or(may_have_deleted, Ordering::Relaxed);
         if db.is_none() && outcomes.contains(&RunOutcome::Written) {
-            self.caller.recent_writes().add_unnamed(copies);
+            self.caller.recent_writes.lock().add_unnamed(copies);
         }
         let left = keys.into_iter().zip(outcomes).filter(|(_, outcome)| *outcome != RunOutcome::Written);
         left.map(|(key, _)| key).collect()

@@ -104,7 +104,7 @@ pub(crate) fn caching(session: &mut Session, arguments: &[Bytes]) -> Answer {
 
 /// `CLIENT GETREDIR`
 pub(crate) fn getredir(session: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::Integer(session.client.about().redirect_number()))
+    Ok(Reply::Integer(session.client.about.lock().redirect_number()))
 }
 
 /// `CLIENT TRACKINGINFO`
@@ -112,7 +112,7 @@ pub(crate) fn trackinginfo(session: &mut Session, _: &[Bytes]) -> Answer {
     let flags = session.tracker.as_deref().map_or(vec!["off"], flags_of);
     Ok(Reply::fields([
         ("flags", Reply::Set(flags.into_iter().map(Reply::text).collect())),
-        ("redirect", Reply::Integer(session.client.about().redirect_number())),
+        ("redirect", Reply::Integer(session.client.about.lock().redirect_number())),
         ("prefixes", Reply::Array(prefixes_of(session).into_iter().map(Reply::Bulk).collect())),
     ]))
 }
@@ -153,7 +153,7 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
     tracker.mode = mode;
     tracker.has_no_loop = options.has_no_loop;
     tracker.reader.redirect_to(options.redirect.as_ref());
-    session.client.about().redirect = Some(tracker.reader.redirect().unwrap_or(0));
+    session.client.about.lock().redirect = Some(tracker.reader.redirect().unwrap_or(0));
     update_broadcasts(session, prefixes);
     Ok(())
 }
@@ -210,7 +210,7 @@ fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
     let id = integer(id).ok_or(Failure::NO_INTEGER)?;
     let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));
     let is_visible = |client: &Arc<Client>| session.visible_clients().iter().any(|it| it.id == client.id);
-    let client = client.filter(|client| client.about().limit() == session.caller.limit);
+    let client = client.filter(|client| client.about.lock().limit() == session.caller.limit);
     let client = client.filter(|client| session.caller.limit.is_none() || is_visible(client));
     client.ok_or(Failure::fixed("ERR The client ID you want redirect to does not exist"))
 }

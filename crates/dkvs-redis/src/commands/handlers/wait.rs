@@ -57,7 +57,7 @@ async fn holders_of_quorum_keys(
     copies: usize,
     deadline: Option<Instant>,
 ) -> Option<usize> {
-    let written = std::mem::take(&mut caller.recent_writes().keys);
+    let written = std::mem::take(&mut caller.recent_writes.lock().keys);
     let confirmed = each(written, |(key, acked)| async move {
         let held = if acked < wanted {
             confirm(caller, &Bytes::copy_from_slice(&key), wanted, deadline).await
@@ -67,7 +67,7 @@ async fn holders_of_quorum_keys(
         (key, held.unwrap_or(acked))
     });
     let confirmed = confirmed.await;
-    let mut writes = caller.recent_writes();
+    let mut writes = caller.recent_writes.lock();
     let fewest = confirmed.iter().map(|(_, acked)| *acked).chain(writes.fewest_before).min();
     // The writes are put back, because a later `WAIT` may ask for more owners.
     writes.keys.extend(confirmed.into_iter().filter(|(_, acked)| *acked < copies));
@@ -80,7 +80,7 @@ async fn holders_of_registers(caller: &Caller, wanted: usize, deadline: Option<I
     let copies = cluster.ring().copies();
     let majority = copies / 2 + 1;
     let wanted = wanted.min(copies);
-    let Some(names) = caller.recent_writes().registers.names() else { return Some(majority) };
+    let Some(names) = caller.recent_writes.lock().registers.names() else { return Some(majority) };
     let count = |name: RegisterName| async move {
         let mut holders = majority;
         if holders < wanted {
@@ -88,7 +88,7 @@ async fn holders_of_registers(caller: &Caller, wanted: usize, deadline: Option<I
             until(deadline, register.await_holders(wanted, |count| holders = holders.max(count))).await;
         }
         if holders >= copies {
-            caller.recent_writes().registers.remove(&name);
+            caller.recent_writes.lock().registers.remove(&name);
         }
         holders.min(copies)
     };

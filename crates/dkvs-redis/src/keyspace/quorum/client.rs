@@ -5,7 +5,7 @@
 //! at a time may fetch a value of any length. The others ask for [short values only](dkvs::Get::if_short), and if the
 //! value is long, wait for a share of the read budget and ask again. So short values never queue behind long ones.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,10 +16,10 @@ use dkvs_metrics::{Budget, LenEstimate};
 use dkvs_transaction::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::time;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::read_order::ReadOrder;
-use crate::lock;
 use crate::requests::{Call, Change, get_with, merging_with, put_with, scoped};
 
 /// Each batch is charged at least this many bytes.
@@ -165,13 +165,13 @@ impl QuorumClient {
         let len = len(got);
         self.recent_len.saw(len);
         if len > SHORT_LEN {
-            *lock(&self.long_at) = Some(Instant::now());
+            *self.long_at.lock() = Some(Instant::now());
         }
     }
 
     /// Whether a long value has arrived since `time`, or within one timeout before it.
     fn has_long_since(&self, time: Instant) -> bool {
-        lock(&self.long_at).is_some_and(|long_at| long_at + self.backpressure.timeout >= time)
+        self.long_at.lock().is_some_and(|long_at| long_at + self.backpressure.timeout >= time)
     }
 }
 

@@ -5,7 +5,7 @@
 //! owner's queue lets the edits of all front ends and clients share a read and a write.
 
 use std::slice;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::Edited;
@@ -14,11 +14,11 @@ use dkvs_core::key_queue::KeyQueue;
 use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_transaction::failure::Failure;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::client::QuorumClient;
 use super::waiting::{QueueName, while_awaited};
-use crate::lock;
 
 /// The most bytes of arguments that different clients send together.
 const SHARED_LEN_MAX: usize = 64 << 10;
@@ -57,7 +57,7 @@ impl Edits {
     ) -> impl Future<Output = Result<Edited, Failure>> + use<> {
         let (caller, edited) = oneshot::channel();
         let name = QueueName { key, choice };
-        let was_idle = lock(&self.waiting).push(name.clone(), WaitingCommands { commands, caller });
+        let was_idle = self.waiting.lock().push(name.clone(), WaitingCommands { commands, caller });
         if was_idle {
             tokio::spawn(self.clone().serve(name));
         }
@@ -94,7 +94,7 @@ impl Edits {
 
     /// Dequeues as many commands as fit one edit. If none waits, it releases the key.
     fn next_batch(&self, name: &QueueName) -> Option<Vec<WaitingCommands>> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.try_release(name) {
             return None;
         }

@@ -7,7 +7,7 @@
 //! Writes with a client's context do not queue. Writes of different keys never wait for each other.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::{Error, Written};
@@ -15,6 +15,7 @@ use dkvs_core::key_queue::KeyQueue;
 use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::failure::Failure;
 use futures::future::Either;
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -22,7 +23,6 @@ use super::client::QuorumClient;
 use super::reads::Reads;
 use super::updates::{self, Returns, Update, UpdateAction, Updated};
 use super::waiting::{Outcome, QueueName, answered, tell, while_awaited};
-use crate::lock;
 use crate::requests::Change;
 
 /// Sends writes to the cluster.
@@ -96,7 +96,7 @@ impl Writes {
 
     fn add(self: &Arc<Self>, key: Bytes, choice: Chosen, command: WriteOrUpdate) {
         let name = QueueName { key, choice };
-        let Some(first) = lock(&self.waiting).start_or_push(name.clone(), command) else { return };
+        let Some(first) = self.waiting.lock().start_or_push(name.clone(), command) else { return };
         let mut batch = WriteBatch::default();
         batch.push(first);
         tokio::spawn(self.clone().serve(name, batch));
@@ -112,10 +112,10 @@ impl Writes {
                 // Boxed, to keep the future of a plain write small.
                 Box::pin(updates::run_some(&self.client, &self.reads, &name, &mut batch.updates)).await;
             }
-            if lock(&self.waiting).try_release(&name) {
+            if self.waiting.lock().try_release(&name) {
                 return;
             }
-            let arrived = lock(&self.waiting).take(&name, |_| true);
+            let arrived = self.waiting.lock().take(&name, |_| true);
             batch.writes.reserve(arrived.len());
             for command in arrived {
                 batch.push(command);

@@ -13,7 +13,6 @@ use dkvs_proto::message::front_end::FrontEndAnswer;
 use tokio::time::Instant;
 
 use super::{Outbox, Reach};
-use crate::lock;
 use crate::peers::{FAREWELL_MAX, Peers};
 
 /// Whether the other front end may have lost messages of which it has not told.
@@ -37,12 +36,12 @@ impl Outbox {
     }
 
     pub(in crate::peers) fn note_farewell(&self) {
-        lock(&self.state).trust = Trust::Absent { until: Instant::now() + 2 * FAREWELL_MAX };
+        self.state.lock().trust = Trust::Absent { until: Instant::now() + 2 * FAREWELL_MAX };
     }
 
     /// Records that the other front end has ended, `age` ago at the latest.
     pub(in crate::peers) fn note_end(&self, peers: &Peers, age: Duration) {
-        let before = std::mem::replace(&mut lock(&self.state).trust, Trust::Absent { until: Instant::now() });
+        let before = std::mem::replace(&mut self.state.lock().trust, Trust::Absent { until: Instant::now() });
         if matches!(before, Trust::Doubted { .. }) {
             peers.subscriptions.disconnect(|_, _, subscription| subscription.since.elapsed() >= age);
         }
@@ -58,7 +57,7 @@ impl Outbox {
     ) -> Option<()> {
         // A server that is killed fails a request too. The probe after that finds its port closed.
         let is_silence = !self.peer().is_up() && began.elapsed() >= cluster.timeout() / 2;
-        let trust = lock(&self.state).trust;
+        let trust = self.state.lock().trust;
         match (reach, trust) {
             (Reach::Stopped, _) => self.note_end(&*peers.upgrade()?, Duration::ZERO),
             (Reach::Silent, _) if is_silence => self.doubt(began),
@@ -101,7 +100,7 @@ impl Outbox {
 
     /// Changes the trust, unless it is no longer `from`.
     fn change(&self, from: Trust, to: Trust) {
-        let trust = &mut lock(&self.state).trust;
+        let trust = &mut self.state.lock().trust;
         if *trust == from {
             *trust = to;
         }

@@ -12,7 +12,7 @@ mod topics;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dkvs::{Client, ServerName};
@@ -21,6 +21,7 @@ use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::channels::{ChannelAsk, Gap, Post};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::future::{join, join4};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -28,7 +29,6 @@ use self::doubt::Trust;
 use super::interest::{Interest, Told};
 use super::{Peers, older};
 use crate::address::Address;
-use crate::lock;
 use crate::pubsub::{Losses, gap_of, post_len};
 
 /// Pause after a failed request, because one to a closed port fails at once.
@@ -48,8 +48,8 @@ pub(crate) struct Outbox {
     wants_probe: Notify,
     pacer: Arc<Pacer>,
     pub(super) is_neighbor: AtomicBool,
-    interest: Mutex<Interest>,
-    told: Mutex<Told>,
+    pub(super) interest: Mutex<Interest>,
+    pub(super) told: Mutex<Told>,
     /// The clients whose subscriptions were confirmed before the server knew of them, each with that time.
     unannounced: Mutex<BTreeMap<u64, Instant>>,
     /// Signals that there may be a new topic to announce.
@@ -166,12 +166,12 @@ impl Outbox {
     }
 
     pub(super) fn set_far(&self, is_far: bool) {
-        lock(&self.state).peer.is_far = is_far;
+        self.state.lock().peer.is_far = is_far;
     }
 
     /// The route of the last message that is queued or in flight, unless the server is down.
     pub(super) fn way_in_use(&self) -> Option<Way> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         if !state.peer.is_up() {
             return None;
         }
@@ -183,27 +183,19 @@ impl Outbox {
     }
 
     pub(super) fn request_probe(&self) {
-        lock(&self.state).is_probe_due = true;
+        self.state.lock().is_probe_due = true;
         self.has_work.notify_one();
     }
 
     /// Requests a probe. It is paced together with the probes of other servers, unless this server is a *neighbor*: one
     /// of the few that are checked most often.
     pub(super) fn queue_probe(&self) {
-        lock(&self.state).probe_requested = Some(Instant::now());
+        self.state.lock().probe_requested = Some(Instant::now());
         self.wants_probe.notify_one();
     }
 
     pub(super) fn probe_requested(&self) -> Option<Instant> {
-        lock(&self.state).probe_requested
-    }
-
-    pub(super) fn interest(&self) -> MutexGuard<'_, Interest> {
-        lock(&self.interest)
-    }
-
-    pub(super) fn told(&self) -> MutexGuard<'_, Told> {
-        lock(&self.told)
+        self.state.lock().probe_requested
     }
 
     /// Ends all waits for the server, because it has left the ring.
@@ -212,34 +204,34 @@ impl Outbox {
     }
 
     pub(super) fn peer(&self) -> Peer {
-        lock(&self.state).peer.clone()
+        self.state.lock().peer.clone()
     }
 
     /// Whether the server has yet to learn of lost messages.
     pub(super) fn has_gaps(&self) -> bool {
-        lock(&self.state).has_gaps()
+        self.state.lock().has_gaps()
     }
 
     /// Whether the server has got each message, or a gap for it.
     pub(super) fn is_settled(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.waiting.is_empty() && state.sending.is_none() && !state.has_gaps()
     }
 
     pub(super) fn is_full(&self) -> bool {
-        lock(&self.state).waiting_len >= memory::share(Share::Messages)
+        self.state.lock().waiting_len >= memory::share(Share::Messages)
     }
 
     /// Whether publishers should wait, because the outbox is half full. The other half is for the messages of other
     /// threads and datacenters.
     pub(super) fn is_backed_up(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.waiting_len >= memory::share(Share::Messages) / 2 && state.peer.is_up()
     }
 
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
     pub(super) fn push(&self, post: Post, way: Way) -> Option<oneshot::Receiver<u32>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let queued = Instant::now();
         if state.waiting_len >= memory::share(Share::Messages) {
             state.note_loss(&gap_of(&post), queued);
@@ -287,13 +279,13 @@ impl Outbox {
         let mut failures = 0_u32;
         loop {
             let before = self.peer();
-            let is_probe_due = std::mem::take(&mut lock(&self.state).is_probe_due);
+            let is_probe_due = std::mem::take(&mut self.state.lock().is_probe_due);
             let reach = if is_probe_due {
                 let began = Instant::now();
                 let reach = self.probe(cluster, before.is_up()).await;
                 self.follow_probe(cluster, peers, reach, began).await;
                 // Slow probes must leave time for messages.
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 state.is_probe_due &= state.waiting.is_empty();
                 reach
             } else if let Some((way, batch)) = self.take() {
@@ -348,7 +340,7 @@ impl Outbox {
             (None, false) => return Reach::Silent,
         };
         let host = if host.is_empty() { self.server.host().to_string() } else { host };
-        lock(&self.state).peer.address = Some(Address { host, port });
+        self.state.lock().peer.address = Some(Address { host, port });
         Reach::Fit
     }
 
@@ -377,7 +369,7 @@ impl Outbox {
     }
 
     fn end_sending(&self, lost: &[(Gap, Instant)]) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.sending = None;
         state.is_sending_gaps = false;
         for (gap, queued) in lost {
@@ -386,7 +378,7 @@ impl Outbox {
     }
 
     fn take(&self) -> Option<(Way, Vec<QueuedPost>)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // Gaps go ahead of the waiting messages. A server that seems down is not called only for their sake.
         if !state.losses.is_empty() && (state.peer.is_up() || !state.waiting.is_empty()) {
             let way = if state.peer.is_far { Way::Carrier } else { Way::Direct };
@@ -411,7 +403,7 @@ impl Outbox {
 
     /// Records how a request has ended.
     fn note(&self, reach: Reach) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.peer.reach = reach;
         if !state.peer.is_up() {
             for (_, waiting) in std::mem::take(&mut state.waiting) {
@@ -419,7 +411,7 @@ impl Outbox {
             }
             state.waiting_len = 0;
             // The server's announcements of new topics may have been lost.
-            self.interest().forget();
+            self.interest.lock().forget();
             self.has_told.notify_waiters();
         }
     }

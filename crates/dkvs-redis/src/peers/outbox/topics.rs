@@ -8,7 +8,6 @@ use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Topic};
 use tokio::time::{Instant, sleep};
 
 use super::{Outbox, Reach};
-use crate::lock;
 use crate::peers::interest::Told;
 use crate::peers::{Nameless, Peers};
 use crate::pubsub::Subscriptions;
@@ -21,7 +20,7 @@ impl Outbox {
     pub(in crate::peers) async fn announce(&self, version: u64) {
         loop {
             let has_told = self.has_told.notified();
-            if !self.told().is_before(version, Instant::now()) {
+            if !self.told.lock().is_before(version, Instant::now()) {
                 return;
             }
             self.has_news.notify_one();
@@ -35,23 +34,23 @@ impl Outbox {
     /// Assumes that the server's front end may hold any filter, because new topics could not be announced to it until
     /// now.
     pub(in crate::peers) fn tell_anew(&self) {
-        *self.told() = Told::unknown(Instant::now());
+        *self.told.lock() = Told::unknown(Instant::now());
         self.has_news.notify_one();
     }
 
     /// Records that a client's subscription is confirmed now, if the server's front end may still filter it out.
     pub(in crate::peers) fn note_confirmation(&self, client: u64, version: u64) {
         let now = Instant::now();
-        if self.told().is_before(version, now) && self.peer().reach != Reach::Stopped {
-            lock(&self.unannounced).entry(client).or_insert(now);
+        if self.told.lock().is_before(version, now) && self.peer().reach != Reach::Stopped {
+            self.unannounced.lock().entry(client).or_insert(now);
         }
     }
 
     pub(super) async fn tell_news(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<()> {
         loop {
-            let before = *self.told();
+            let before = *self.told.lock();
             let version = peers.upgrade()?.subscriptions.version();
-            let has_unannounced = !lock(&self.unannounced).is_empty() && self.peer().is_up();
+            let has_unannounced = !self.unannounced.lock().is_empty() && self.peer().is_up();
             if !before.is_before(version, Instant::now()) && !has_unannounced {
                 self.has_told.notify_waiters();
                 self.has_news.notified().await;
@@ -66,7 +65,7 @@ impl Outbox {
             };
             if let Some(answer) = answer {
                 self.disconnect_filtered(&peers.upgrade()?.subscriptions, &answer);
-                self.told().note_forgotten(before, version);
+                self.told.lock().note_forgotten(before, version);
                 self.has_told.notify_waiters();
             } else {
                 self.queue_probe();
@@ -77,7 +76,7 @@ impl Outbox {
 
     /// Disconnects the subscribers whose messages the server may have filtered out, by its answer to `Subscribed`.
     fn disconnect_filtered(&self, subscriptions: &Subscriptions, answer: &FrontEndAnswer) {
-        let mut clients = std::mem::take(&mut *lock(&self.unannounced));
+        let mut clients = std::mem::take(&mut *self.unannounced.lock());
         if let FrontEndAnswer::Counts(counts) = answer
             && let [filtered_ms_ago] = counts[..]
         {
@@ -91,18 +90,18 @@ impl Outbox {
 
     /// Handles `Subscribed`. Returns the milliseconds since a message for the server was last filtered out.
     pub(in crate::peers) fn stop_filtering(&self) -> Option<u32> {
-        self.interest().forget();
+        self.interest.lock().forget();
         // The server may have restarted. The first request to a restarted server is lost, so a probe is sent before any
         // message.
         self.request_probe();
-        self.interest().filtered?.elapsed().as_millis().try_into().ok()
+        self.interest.lock().filtered?.elapsed().as_millis().try_into().ok()
     }
 
     pub(super) async fn ask_interest(&self, cluster: &Client, peers: &Weak<Peers>) {
-        if self.interest().begin_asking(Instant::now())
+        if self.interest.lock().begin_asking(Instant::now())
             && let Some(topics) = self.topics(cluster, peers).await
         {
-            self.interest().learn(topics);
+            self.interest.lock().learn(topics);
         }
     }
 

@@ -10,12 +10,12 @@ use dkvs_core::causal::version::{Dot, VersionVector};
 use dkvs_core::merkle::EntryHash;
 use dkvs_net::Lease;
 use dkvs_proto::message::replica::Cause;
-use dkvs_proto::{message, record};
+use dkvs_proto::record;
 use dkvs_storage::Durability;
 
 use super::Keeping;
 use crate::disk::hint::{Hint, Target, storage_key_of};
-use crate::replica::durability::{WriteOptions, level};
+use crate::replica::durability::WriteOptions;
 use crate::replica::quorum_keys::merge::Merged;
 use crate::replica::quorum_keys::write::{ClientWrite, Made, refusal, too_many_versions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
@@ -113,10 +113,10 @@ impl Replica {
 
     /// The durability that the owner must reach before the hint is deleted. `Interval` is raised to `Fsync`, because
     /// the hint may have been synced by then.
-    fn delivered_as(&self, asked: message::Durability) -> message::Durability {
-        match self.config.durability.max(level(asked)) {
-            Durability::Memory => message::Durability::Memory,
-            Durability::Interval | Durability::Fsync => message::Durability::Fsync,
+    fn delivered_as(&self, asked: Durability) -> Durability {
+        match self.config.durability.max(asked) {
+            Durability::Memory => Durability::Memory,
+            Durability::Interval | Durability::Fsync => Durability::Fsync,
         }
     }
 
@@ -126,12 +126,12 @@ impl Replica {
         target: Target,
         key: &Bytes,
         record: Record,
-        durability: message::Durability,
+        durability: Durability,
     ) -> Result<(u64, bool), ReplicaError> {
         self.admit(&Lease::unlimited(), Cause::Background)?;
         let state = &mut *self.state.borrow_mut();
         let commit = state.commits.next();
-        let hint = Hint { record, own: None, durability: message::Durability::default() };
+        let hint = Hint { record, own: None, durability: Durability::default() };
         let keeping = state.hints.keep(target, key, hint, false, commit);
         self.in_use.note_change(key);
         self.wake_commit_task();
@@ -170,7 +170,7 @@ impl Replica {
         target: Target,
         key: &Bytes,
         fingerprint: Option<EntryHash>,
-        durability: message::Durability,
+        durability: Durability,
     ) -> Result<u64, ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();

@@ -41,8 +41,7 @@ fn a_write_is_logged_when_readers_see_it_and_before_its_acknowledgement() {
 fn a_cursor_outside_the_log_means_everything() {
     play(async {
         let disk = Disk::new(1);
-        let life = open(&disk).await;
-        life.limit_change_log(4);
+        let life = open_with(&disk, |config| config.change_log_len_max = 4).await;
         let first = end(&life);
         for (sequence, expected) in (1..).zip([Some(1), Some(2), Some(3), Some(4), None]) {
             life.has_put(sequence, value("v")).await;

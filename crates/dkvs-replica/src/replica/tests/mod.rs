@@ -115,6 +115,7 @@ pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfi
     disk.lock().is_clean = was_closed;
     let (store, start) = FakeStore::open(disk);
     let mut config = ReplicaConfig {
+        change_log_len_max: 4_096,
         durability: Durability::Memory,
         table_bytes_max: 1 << 20,
         change_bytes_max: 1 << 20,

@@ -4,13 +4,14 @@
 //! its first record. That includes the version after one whose commit was folded early, and then refused.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use dkvs_proto::page::{Child, HEAD_LEVEL, Page};
+use parking_lot::Mutex;
 
 use super::fold::Fold;
 use super::head::{find_records, parts_in};
-use super::{LAP_MS, Log, lock};
+use super::{LAP_MS, Log};
 use crate::error::CommandError;
 use crate::tree::{PageCache, Pager};
 
@@ -36,7 +37,7 @@ impl LogCache {
     /// The number of bundles that have had a log lately.
     #[must_use]
     pub fn count(&self) -> usize {
-        lock(&self.logs).len()
+        self.logs.lock().len()
     }
 
     /// The log of a version of the bundle `db` with this root, if it has one.
@@ -47,10 +48,10 @@ impl LogCache {
         pager: &Pager<'_>,
     ) -> Result<Option<Log>, CommandError> {
         let Some(root) = root.filter(|root| root.id.level() == HEAD_LEVEL) else {
-            let _ended = lock(&self.logs).remove(&db);
+            let _ended = self.logs.lock().remove(&db);
             return Ok(None);
         };
-        let known = lock(&self.logs).get(&db).cloned();
+        let known = self.logs.lock().get(&db).cloned();
         if known.as_ref().is_some_and(|known| known.head.id() == root.id) {
             return Ok(known);
         }
@@ -58,7 +59,7 @@ impl LogCache {
         let head = pager.read(root.id).ok_or(CommandError::Malformed)?;
         let len_max =
             FOLD_RATIO_MAX * parts_in(&head).map(|part| part.len).sum::<usize>().max(pager.limits.lap_len);
-        let continued = match known.filter(|known| lock(&known.fold).len <= len_max) {
+        let continued = match known.filter(|known| known.fold.lock().len <= len_max) {
             Some(known) => self.extend(&head, known.fold, Some(known.last.header.number), pager)?,
             None => None,
         };
@@ -84,13 +85,13 @@ impl LogCache {
         let (oldest, newest) =
             parts_in(head).next().zip(links.last().copied()).ok_or(CommandError::Malformed)?;
         let mut previous = known.map(|_| links.remove(0));
-        if previous.is_some_and(|shared| lock(&fold).record_at(shared).is_none()) {
+        if previous.is_some_and(|shared| fold.lock().record_at(shared).is_none()) {
             return Ok(None);
         }
         let pages = Vec::from_iter(links.iter().filter_map(|link| pager.read(link.id)));
         pager.check()?;
 
-        let mut locked = lock(&fold);
+        let mut locked = fold.lock();
         for (page, link) in pages.into_iter().zip(&links) {
             locked.push(page, previous.replace(*link)).ok_or(CommandError::Malformed)?;
         }
@@ -104,7 +105,7 @@ impl LogCache {
     }
 
     fn keep(&self, db: u8, log: &Log) {
-        let mut logs = lock(&self.logs);
+        let mut logs = self.logs.lock();
         if logs.get(&db).is_some_and(|known| known.follows(log) && !log.follows(known)) {
             return;
         }

@@ -30,11 +30,12 @@ pub(crate) mod cache;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_proto::page::{Child, Page, PageId};
+use parking_lot::Mutex;
 
 use self::fold::{Fold, Record};
 use self::head::{directory_in, parts_in};
@@ -92,7 +93,7 @@ impl Log {
 
     /// The key with this name, if it is pending.
     pub(crate) fn find(&self, name: &[u8]) -> Option<PendingKey> {
-        let fold = lock(&self.fold);
+        let fold = self.fold.lock();
         let (record, change) = self.newest(&fold, order(name), name)?;
         PendingKey::of(record, change)
     }
@@ -105,7 +106,7 @@ impl Log {
         count_max: usize,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> (Vec<PendingKey>, u64) {
-        let fold = lock(&self.fold);
+        let fold = self.fold.lock();
         let mut keys = Vec::new();
         let mut by_name = BTreeMap::new();
         for (order, history) in fold.histories(orders.start.min(orders.end)..orders.end) {
@@ -125,7 +126,7 @@ impl Log {
     /// How many more values expire before `time` than the directory's timeline says.
     pub(crate) fn further_due(&self, time: WallMs, is_wanted: impl Fn(&[u8]) -> bool) -> i64 {
         let is_due = |expiry: Option<u64>| expiry.is_some_and(|expiry| expiry < Timeline::Values.key(time));
-        let fold = lock(&self.fold);
+        let fold = self.fold.lock();
         let mut count = 0;
         for record in self.records(&fold).filter(|record| is_due(record.first_expiry)) {
             for change in record.changes() {
@@ -142,7 +143,7 @@ impl Log {
     /// that is no longer the newest may find too few.
     pub(crate) fn first_expiring(&self, timeline: Timeline, time: WallMs, count: usize) -> Vec<(u64, Bytes)> {
         let expiries = timeline.key(0)..timeline.key(time);
-        lock(&self.fold).first_expiring(expiries, count, self.last.header.number, |fold, record, change| {
+        self.fold.lock().first_expiring(expiries, count, self.last.header.number, |fold, record, change| {
             let key = (change.expiry()?, record.page.bytes().slice_ref(change.name));
             self.is_newest(fold, record, &change).then_some(key)
         })
@@ -150,7 +151,7 @@ impl Log {
 
     /// The head's children that stay in the log once a record with this header follows.
     pub(crate) fn parts_before(&self, next: Header) -> Vec<Child> {
-        let fold = lock(&self.fold);
+        let fold = self.fold.lock();
         let mut parts = Vec::from_iter(parts_in(&self.head));
         let ends = parts.iter().skip(1).map(|part| part.key - 1).chain([self.last.header.number]);
         let is_lapped = |end: &u64| fold.record(*end).is_some_and(|record| record.header.way_to(next) >= LAP);
@@ -171,7 +172,7 @@ impl Log {
             for passed in old.next_orders(old.way_to(new)) {
                 orders.extend(before.pending_orders(passed));
             }
-            let fold = lock(&after.fold);
+            let fold = after.fold.lock();
             for record in (old.number + 1..=new.number).filter_map(|number| fold.record(number)) {
                 orders.extend(record.changes().map(|change| change.order));
             }
@@ -192,7 +193,7 @@ impl Log {
             for passed in old.next_orders(old.way_to(new)) {
                 names.extend(pending(Some(before), passed).into_iter().map(|key| (key.name, false)));
             }
-            let fold = lock(&after.fold);
+            let fold = after.fold.lock();
             for record in (old.number + 1..=new.number).filter_map(|number| fold.record(number)) {
                 let name = |change: Change<'_>| record.page.bytes().slice_ref(change.name);
                 names.extend(record.changes().map(|change| (name(change), true)));
@@ -208,7 +209,7 @@ impl Log {
     }
 
     fn pending_orders(&self, orders: Range<u64>) -> Vec<u64> {
-        let fold = lock(&self.fold);
+        let fold = self.fold.lock();
         let newest = fold.histories(orders).filter_map(|(_, history)| self.pending_in(history).next());
         newest.map(|(_, change)| change.order).collect()
     }
@@ -257,8 +258,4 @@ impl PendingKey {
         };
         Some(Self { order, name: bytes.slice_ref(name), record, stored_expiry })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -23,7 +23,7 @@ mod broadcast;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::{pending, ready};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +35,7 @@ use dkvs_driver::RegisterDriver;
 use dkvs_transaction::failure::Failure;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::task::coop::consume_budget;
@@ -43,7 +44,6 @@ use tokio::time::sleep;
 use self::awaited::{Awaited, CountId, Counted};
 use self::states::States;
 use super::Registers;
-use crate::lock;
 
 /// The pause before a read for blocked clients is retried.
 const READ_PAUSE: Duration = Duration::from_millis(100);
@@ -104,7 +104,7 @@ impl Followed {
         command: Command,
     ) -> CountReceiver {
         let home = name.clone().home();
-        let mut followed = lock(&self.0);
+        let mut followed = self.0.lock();
         let (counts, _) = followed.entry(home.clone()).or_insert_with(|| {
             let counts = Arc::<Counts>::default();
             let comparer = name.keyspace().shared_register().map(|_| BundleComparer::default());
@@ -112,7 +112,7 @@ impl Followed {
             (counts, tokio::spawn(follower.run()).abort_handle())
         });
         let (sender, counted) = watch::channel(None);
-        let id = lock(&counts.awaited).add(name.key, command, sender);
+        let id = counts.awaited.lock().add(name.key, command, sender);
         counts.added.notify_one();
         CountReceiver { followed: self.clone(), home, id, counted }
     }
@@ -120,9 +120,9 @@ impl Followed {
 
 impl Drop for CountReceiver {
     fn drop(&mut self) {
-        let mut followed = lock(&self.followed.0);
+        let mut followed = self.followed.0.lock();
         let Some((counts, task)) = followed.get(&self.home) else { return };
-        let mut awaited = lock(&counts.awaited);
+        let mut awaited = counts.awaited.lock();
         awaited.remove(self.id);
         if awaited.is_empty() {
             task.abort();
@@ -136,7 +136,7 @@ impl Follower {
     async fn run(mut self) {
         loop {
             let Err(failure) = self.follow().await;
-            lock(&self.counts.awaited).fail_all(&failure);
+            self.counts.awaited.lock().fail_all(&failure);
             sleep(READ_PAUSE).await;
         }
     }
@@ -145,7 +145,7 @@ impl Follower {
     async fn follow(&mut self) -> Result<Infallible, Failure> {
         let mut states = States::new(self.register.clone());
         let mut state = states.next().await?;
-        lock(&self.counts.awaited).mark_all();
+        self.counts.awaited.lock().mark_all();
         loop {
             // Boxed, like the comparison, to keep the task of an idle register small.
             let has_failed = Box::pin(self.count_due(state.as_ref())).await.is_err();
@@ -158,8 +158,8 @@ impl Follower {
             };
             let changed = Box::pin(self.changed_keys(state.as_ref(), next.as_ref())).await;
             match &changed {
-                Some(orders) => lock(&self.counts.awaited).mark_changed(orders),
-                None => lock(&self.counts.awaited).mark_all(),
+                Some(orders) => self.counts.awaited.lock().mark_changed(orders),
+                None => self.counts.awaited.lock().mark_all(),
             }
             if changed.is_none_or(|orders| !orders.is_empty()) {
                 states.note_awaited_change();
@@ -175,7 +175,7 @@ impl Follower {
         let comparer = self.comparer.as_mut()?;
         let mut opened = self.register.open_known(after.cloned());
         let compare = |pages: AttemptPages| {
-            let awaited = lock(&self.counts.awaited);
+            let awaited = self.counts.awaited.lock();
             ready(comparer.changed_keys(before, after, |orders| awaited.has_key_in(orders), &pages))
         };
         // After an outage, the owners may have deleted the pages of the earlier state. Any key may differ then.
@@ -184,15 +184,15 @@ impl Follower {
 
     /// Recomputes the counts that are due. It stops at a transient failure, which a later state may resolve.
     async fn count_due(&self, state: Option<&Value>) -> Result<(), Failure> {
-        let due_len = lock(&self.counts.awaited).due_len();
+        let due_len = self.counts.awaited.lock().due_len();
         for _ in 0..due_len {
-            let Some((id, key, command)) = lock(&self.counts.awaited).pop_due() else { break };
+            let Some((id, key, command)) = self.counts.awaited.lock().pop_due() else { break };
             match self.count(state, &key, &command).await {
                 Err(failure) if failure.is_transient() => {
-                    lock(&self.counts.awaited).mark(id);
+                    self.counts.awaited.lock().mark(id);
                     return Err(failure);
                 }
-                counted => lock(&self.counts.awaited).tell(id, counted),
+                counted => self.counts.awaited.lock().tell(id, counted),
             }
             consume_budget().await;
         }
