@@ -124,10 +124,10 @@ struct Fence {
 }
 
 impl Watches {
-    /// `message_life` comes from [`message_life`], and `given` has the keys of the server's initial pairs.
+    /// `message_life` comes from [`message_life`], and `given` has the keys of the server's initial pairs. At most
+    /// `watched_max` keys are watched.
     #[must_use]
-    pub fn new(message_life: Duration, given: BTreeSet<Bytes>) -> Self {
-        let cycles = BTreeMap::new();
+    pub fn new(message_life: Duration, given: BTreeSet<Bytes>, watched_max: usize) -> Self {
         Self {
             message_life,
             given,
@@ -135,16 +135,10 @@ impl Watches {
             under_way: Operations::default(),
             last: 0,
             last_fence: 0,
-            cycles,
+            cycles: BTreeMap::new(),
             watched: 0,
-            watched_max: WATCHES_MAX,
+            watched_max,
         }
-    }
-
-    /// Sets a limit other than [`WATCHES_MAX`].
-    #[must_use]
-    pub fn with_limit(self, watched_max: usize) -> Self {
-        Self { watched_max, ..self }
     }
 
     /// The number of keys in all cycles.

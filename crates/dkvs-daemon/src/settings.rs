@@ -399,7 +399,7 @@ mod tests {
         let set = |change: fn(&mut Config)| {
             let mut config = Config::default();
             change(&mut config);
-            server(config).unwrap_err().to_string()
+            server(config).err().unwrap().to_string()
         };
         let table = [
             (set(|c| c.value_len_max = 0), "value_len_max is 0; it must be from 1 to 67108864"),

@@ -77,7 +77,7 @@ impl Request {
 
     /// Appends the byte range `part` of the encoded body.
     pub fn encode_part(&self, part: std::ops::Range<usize>, into: &mut Vec<u8>) {
-        codec::encode_part(self, part, into)
+        codec::encode_part(self, part, into);
     }
 
     /// The length of the encoded body, in bytes.

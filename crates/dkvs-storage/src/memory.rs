@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,12 +16,12 @@ use crate::{Batch, Contents, Durability, Head, KeyRange, Keyspace, ScanLimit, St
 type Trees = [BTreeMap<Bytes, Bytes>; Keyspace::ALL.len()];
 
 /// A [`Store`] in memory, for simulations and tests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct MemoryStore {
     state: Mutex<MemoryState>,
     /// Held by each read and commit, so that a read sees a snapshot.
     isolation: Mutex<()>,
-    free_bytes: AtomicU64,
+    free_bytes: Mutex<Option<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -37,30 +36,21 @@ impl MemoryState {
     }
 }
 
-/// Free space that the store reports as `None`.
-const NO_LIMIT: u64 = u64::MAX;
-
 impl MemoryStore {
     /// An empty store.
     #[must_use]
     pub fn new() -> Self {
-        Self { state: Mutex::default(), isolation: Mutex::default(), free_bytes: AtomicU64::new(NO_LIMIT) }
+        Self::default()
     }
 
     /// Sets the number of free bytes that the store reports. The store accepts writes regardless.
     pub fn set_free_bytes(&self, free_bytes: u64) {
-        self.free_bytes.store(free_bytes, Ordering::Relaxed);
+        *self.free_bytes.lock() = Some(free_bytes);
     }
 
     /// Opens a closed store again, with everything it held.
     pub fn reopen(&self) {
         self.state.lock().is_closed = false;
-    }
-}
-
-impl Default for MemoryStore {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -132,7 +122,7 @@ impl Store for MemoryStore {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        Some(self.free_bytes.load(Ordering::Relaxed)).filter(|&free| free != NO_LIMIT)
+        *self.free_bytes.lock()
     }
 
     async fn close(&self) -> Result<(), StoreError> {

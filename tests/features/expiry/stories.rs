@@ -66,7 +66,10 @@ async fn shown_by(cluster: &SimCluster, server: ServerIndex, key: &str) -> Vec<P
 async fn shown_of(cluster: &SimCluster, server: ServerIndex, key: &str, r: u16) -> Vec<PutBody> {
     match cluster.ask(server, get_through(cluster, key, r)).await {
         ClientAnswer::Get(done) => {
-            let shown = done.values.into_iter().filter(|found| !found.has_expired());
+            let shown = done
+                .values
+                .into_iter()
+                .filter(|found| found.expires.is_none() || found.body != PutBody::Tombstone);
             shown.map(|found| found.body).collect()
         }
         ClientAnswer::Put(_)

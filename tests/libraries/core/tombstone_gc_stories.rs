@@ -92,7 +92,7 @@ const STORIES: &[(&str, &str)] = &[
 #[test]
 fn keys_are_let_go_as_their_stories_say() {
     for (title, story) in STORIES {
-        let mut watches = Watches::new(LIFE, BTreeSet::new());
+        let mut watches = Watches::new(LIFE, BTreeSet::new(), usize::MAX);
         let (key, mut numbers) = (Bytes::from_static(b"k"), BTreeMap::new());
         play(title, story, |event| {
             let [now, event @ ..] = event else { panic!("{event:?} has no time") };
@@ -138,7 +138,7 @@ fn step(name: &str) -> ForgetStep {
 #[test]
 fn all_rounds_together_watch_so_many_keys_and_none_that_was_given() {
     const LIMIT: usize = 50_000;
-    let mut watches = Watches::new(LIFE, BTreeSet::from(["given".into()])).with_limit(LIMIT);
+    let mut watches = Watches::new(LIFE, BTreeSet::from(["given".into()]), LIMIT);
     let mut watch = |from: &str, round, key: &str, now| {
         let key = Bytes::from(key.to_owned());
         watches.step(server(from), round, ForgetStep::Watch, &key, Duration::from_secs(now))

@@ -34,14 +34,6 @@ pub struct Found {
     pub expires: Option<WallMs>,
 }
 
-impl Found {
-    /// Whether this is an expired value, which readers do not see.
-    #[must_use]
-    pub fn has_expired(&self) -> bool {
-        self.expires.is_some() && self.body == PutBody::Tombstone
-    }
-}
-
 /// One owner's copy of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnCopy {

@@ -83,7 +83,6 @@ use dkvs_auth::Keys;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
 use dkvs_core::ring::position::Partition;
-use dkvs_core::tombstone_gc::Watches;
 use dkvs_metrics::{Budget, Gauge, Level};
 use dkvs_storage::{Batch, Contents, Durability, DynStore, Keyspace, ScanLimit, Start, StoreError};
 use rand::RngExt;
@@ -324,18 +323,17 @@ impl Replica {
             change_bytes: 0,
             change_bytes_under_way: 0,
         };
-        let watches = Watches::new(config.message_life, config.given.clone());
         Ok(Rc::new(Self {
             table_bytes: Gauge::new(config.table_bytes_max),
             change_bytes: Gauge::new(config.change_bytes_max),
             credit: Credit::new(config.others.len() + 1),
             store,
             fetched_bytes: Budget::new(config.change_bytes_max),
+            in_use: InUse::new(config.message_life, config.given.clone()),
             config,
             clock,
             state: RefCell::new(state),
             observer: RefCell::default(),
-            in_use: InUse::new(watches),
             siblings: SiblingWarnings::default(),
             pieces: Pieces::default(),
             sweep_reads: Semaphore::new(SWEEP_READS_MAX),

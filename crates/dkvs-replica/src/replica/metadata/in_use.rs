@@ -4,6 +4,7 @@
 //! deleted key ends with any change of that key, and the key then stays out of the current *cycle* of GC.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,10 +40,10 @@ impl Drop for UnderWay {
 }
 
 impl InUse {
-    pub(crate) fn new(watches: Watches) -> Self {
+    pub(crate) fn new(message_life: Duration, given: BTreeSet<Bytes>) -> Self {
         let watched_max = memory::scaled(WATCHES_MAX, Share::TombstoneGc);
         Self {
-            watches: Rc::new(RefCell::new(watches.with_limit(watched_max))),
+            watches: Rc::new(RefCell::new(Watches::new(message_life, given, watched_max))),
             gauge: Arc::new(Gauge::new(watched_max)),
             start: Instant::now(),
         }
