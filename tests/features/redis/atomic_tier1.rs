@@ -285,6 +285,7 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         ("EVAL redis.call('HTTL',KEYS[1]) 1 a".into(), "EVAL/unsupported"),
         ("SELECT 100; CLIENT TRACKING ON BCAST".into(), "CLIENT TRACKING/unsupported"),
         ("CONFIG SET maxmemory 1".into(), "CONFIG SET/unsupported"),
+        ("COMMAND LIST FILTERBY ACLCAT read".into(), "COMMAND LIST/unsupported"),
         // Redis refuses these too.
         ("SET s x; INCR s; LPUSH s 1; GET; GETT a; CLIENT NONSENSE".into(), ""),
     ];

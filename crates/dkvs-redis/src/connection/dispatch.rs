@@ -227,7 +227,7 @@ impl Connection {
                 let answer = run(&COMMANDS, &arguments);
                 self.show(spec, &arguments, answer.as_ref().err());
                 self.log_if_slow(spec, &arguments, begun.elapsed());
-                self.answer(answer).await
+                self.answer_to(spec.name, answer).await
             }
             Execution::Subcommand => self.answer(Err(Failure::arity(spec.name))).await,
             Execution::Multi if self.queue.is_some() => {
