@@ -333,7 +333,9 @@ impl ParseError {
         Self::Arity(name.to_owned())
     }
 
-    pub(crate) fn subcommand(command: &'static str, subcommand: &[u8]) -> Self {
+    /// The error for a subcommand that is unknown, or that counts its own arguments.
+    #[must_use]
+    pub fn subcommand(command: &'static str, subcommand: &[u8]) -> Self {
         Self::Subcommand(command, String::from_utf8_lossy(subcommand).into_owned())
     }
 }

@@ -70,4 +70,4 @@ pub use reply::{Class, ClockedValue, Reply, Shape};
 pub use slot::Slot;
 pub use strings::{Presence, StringCommand};
 pub use support::{Support, support};
-pub use words::{cursor, integer, is};
+pub use words::{cursor, integer, is, number as integer_argument};

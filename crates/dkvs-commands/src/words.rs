@@ -44,7 +44,11 @@ pub fn cursor(text: &[u8]) -> Option<u64> {
     }
 }
 
-pub(crate) fn number(text: &[u8]) -> Result<i64, CommandError> {
+/// Like [`integer`], for an argument of a command.
+///
+/// # Errors
+/// Redis's error for an argument that is no integer.
+pub fn number(text: &[u8]) -> Result<i64, CommandError> {
     integer(text).ok_or(CommandError::NotInteger)
 }
 

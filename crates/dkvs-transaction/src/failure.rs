@@ -60,8 +60,6 @@ pub enum FailureKind {
 impl Failure {
     /// Redis's error for arguments that it cannot parse.
     pub const SYNTAX: Self = Self::fixed("ERR syntax error");
-    /// Redis's error for an argument that should be an integer.
-    pub const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     /// The server stops before the command has its reply.
     pub const STOPPING: Self = Self::fixed("ERR the server is stopping");
     /// A write is [refused](dkvs_driver::absence::Clearance::Refused) after a long absence.
@@ -141,7 +139,7 @@ impl Failure {
 
     /// The command has too few or too many arguments.
     pub fn arity(command: &str) -> Self {
-        Self::other(format_args!("wrong number of arguments for '{command}' command"))
+        ParseError::Arity(command.to_owned()).into()
     }
 
     /// The refusal of a command that the client's role does not allow.

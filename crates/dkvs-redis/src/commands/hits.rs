@@ -19,7 +19,7 @@ pub(crate) fn key_lookups(spec: &Spec, arguments: &[Bytes], answer: &Answer) -> 
     if !reads_keys(spec, arguments) {
         return KeyLookups::default();
     }
-    let keys = spec.keys.of(arguments).count() + spec.movable_keys(arguments).map_or(0, <[_]>::len);
+    let keys = spec.all_keys(arguments).count();
     let hits = match (spec.name, reply) {
         ("mget", Reply::Array(values)) => values.iter().filter(|value| **value != Reply::Null).count(),
         ("exists" | "touch", Reply::Integer(count)) => usize::try_from(*count).unwrap_or(0),

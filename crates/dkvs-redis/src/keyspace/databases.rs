@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use dkvs::Client;
-use dkvs_commands::integer;
+use dkvs_commands::integer_argument;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering::{self, ClosedDatabase, Numbering, is_database};
 use dkvs_transaction::failure::{Failure, FailureKind};
@@ -38,7 +38,7 @@ pub(crate) struct Databases {
 
 /// Reads the argument of `SELECT`.
 pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
-    let number = integer(text).ok_or(Failure::NO_INTEGER)?;
+    let number = integer_argument(text)?;
     if i32::try_from(number).is_err() {
         let min = i32::MIN;
         let max = i32::MAX;

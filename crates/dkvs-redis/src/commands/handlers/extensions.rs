@@ -70,18 +70,14 @@ pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
     if let [n, r, w] = numbers {
         let number = |text: &Bytes| {
             let number = integer(text).and_then(|number| usize::try_from(number).ok());
-            number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(Failure::NO_INTEGER)
+            number.map(|number| Some(number).filter(|number| *number > 0)).ok_or(CommandError::NotInteger)
         };
         choice.n = number(n)?;
         choice.r = number(r)?;
         choice.w = number(w)?;
     }
     if let Some(scope) = scope {
-        choice.scope = Some(
-            String::from_utf8_lossy(scope)
-                .parse::<Scope>()
-                .map_err(|error| Failure::other(format_args!("{error}")))?,
-        );
+        choice.scope = Some(String::from_utf8_lossy(scope).parse::<Scope>().map_err(Failure::other)?);
     }
     let cluster = &session.caller.front_end.cluster;
     let quorum = quorum_of(choice, cluster)?;

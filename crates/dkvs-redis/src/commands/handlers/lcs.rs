@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs_commands::{Command, Reply as OperationReply, integer, is};
+use dkvs_commands::{Command, Reply as OperationReply, integer_argument, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 use dkvs_transaction::failure::Failure;
 
@@ -91,7 +91,7 @@ impl Options {
                 () if is(word, "IDX") => options.indices = true,
                 () if is(word, "WITHMATCHLEN") => options.with_match_len = true,
                 () if is(word, "MINMATCHLEN") => {
-                    let len = integer(words.next().ok_or(Failure::SYNTAX)?).ok_or(Failure::NO_INTEGER)?;
+                    let len = integer_argument(words.next().ok_or(Failure::SYNTAX)?)?;
                     options.match_len_min = usize::try_from(len).unwrap_or(0);
                 }
                 () => return Err(Failure::SYNTAX),

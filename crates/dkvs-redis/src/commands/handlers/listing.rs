@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use dkvs::Partition;
-use dkvs_commands::{Command, KeyCommand, Reply as OperationReply, cursor, glob, integer, is};
+use dkvs_commands::{Command, KeyCommand, Reply as OperationReply, cursor, glob, integer_argument, is};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_driver::listing::Listing;
 use dkvs_driver::listing::walk::KeyWalk;
@@ -54,7 +54,7 @@ impl ScanRequest {
         for option in arguments[2..].chunks(2) {
             match option {
                 [name, number] if is(name, "COUNT") => {
-                    let number = integer(number).ok_or(Failure::NO_INTEGER)?;
+                    let number = integer_argument(number)?;
                     count = usize::try_from(number).ok().filter(|count| *count > 0).ok_or(Failure::SYNTAX)?;
                 }
                 [name, given] if is(name, "MATCH") => pattern = Some(given.clone()),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use dkvs_commands::ParseError;
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::channels::{ChannelAsk, Post};
 use dkvs_proto::message::front_end::{FrontEndAnswer, Published, Topic, TopicKind};
@@ -10,7 +11,6 @@ use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
 
-use super::server::too_many;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::pubsub::may_be_truncated;
@@ -71,7 +71,7 @@ pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
 /// `PUBSUB CHANNELS [pattern]` and `PUBSUB SHARDCHANNELS [pattern]`
 pub(crate) fn channels(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     if arguments.len() > 3 {
-        return Err(too_many("PUBSUB", &arguments[1]));
+        return Err(ParseError::subcommand("PUBSUB", &arguments[1]).into());
     }
     let names = names(caller.clone(), kind(&arguments[1]), arguments.get(2).cloned());
     start(async move { Ok(Reply::Array(names.await?.into_iter().map(Reply::Bulk).collect())) })

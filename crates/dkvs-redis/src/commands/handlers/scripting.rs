@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::{integer, is};
+use dkvs_commands::{integer_argument, is};
 use dkvs_lua::{Sandbox, Script};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -49,7 +49,7 @@ pub(crate) async fn cache_script(
 
 /// Splits the arguments of `EVAL` and its variants into keys and other arguments.
 pub(crate) fn split_eval(arguments: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Failure> {
-    let count = usize::try_from(integer(&arguments[2]).ok_or(Failure::NO_INTEGER)?)
+    let count = usize::try_from(integer_argument(&arguments[2])?)
         .map_err(|_| Failure::fixed("ERR Number of keys can't be negative"))?;
     let too_many = Failure::fixed("ERR Number of keys can't be greater than number of args");
     arguments[3..].split_at_checked(count).ok_or(too_many)

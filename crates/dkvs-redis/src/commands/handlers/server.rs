@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::is;
+use dkvs_commands::{ParseError, is};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::time;
@@ -34,16 +34,8 @@ pub(crate) fn function_flush(_: &mut Session, arguments: &[Bytes]) -> Answer {
         [] => Ok(Reply::OK),
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => Ok(Reply::OK),
         [_] => Err(Failure::fixed("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")),
-        _ => Err(too_many("FUNCTION", &arguments[1])),
+        _ => Err(ParseError::subcommand("FUNCTION", &arguments[1]).into()),
     }
-}
-
-/// The arity error of a subcommand that counts its own arguments.
-pub(crate) fn too_many(command: &str, subcommand: &[u8]) -> Failure {
-    let name = String::from_utf8_lossy(subcommand);
-    Failure::other(format_args!(
-        "unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."
-    ))
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`

@@ -1,11 +1,10 @@
 //! `SLOWLOG`: reads and resets the front end's [slow log](crate::slow_log).
 
 use bytes::Bytes;
-use dkvs_commands::integer;
+use dkvs_commands::{ParseError, integer};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 
-use super::server::too_many;
 use crate::commands::spec::Answer;
 use crate::session::Session;
 use crate::slow_log::SlowEntry;
@@ -20,7 +19,7 @@ pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
             Some(count @ -1..) => usize::try_from(count).unwrap_or(usize::MAX),
             Some(_) | None => return Err(Failure::fixed("ERR count should be greater than or equal to -1")),
         },
-        _ => return Err(too_many("SLOWLOG", &arguments[1])),
+        _ => return Err(ParseError::subcommand("SLOWLOG", &arguments[1]).into()),
     };
     let entries = session.front_end().slow_log.latest(count);
     Ok(Reply::Array(entries.iter().map(|entry| describe(entry)).collect()))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::{integer, is};
+use dkvs_commands::{integer_argument, is};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_proto::message::refused::USE_BUNDLE;
@@ -207,7 +207,7 @@ fn prefixes_of(session: &Session) -> Vec<Bytes> {
 /// does not match a local client. Invalidations stay within a team, and a client with a limit sends them only to its
 /// own connections.
 fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
-    let id = integer(id).ok_or(Failure::NO_INTEGER)?;
+    let id = integer_argument(id)?;
     let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));
     let is_visible = |client: &Arc<Client>| session.visible_clients().iter().any(|it| it.id == client.id);
     let client = client.filter(|client| client.about.lock().limit() == session.caller.limit);

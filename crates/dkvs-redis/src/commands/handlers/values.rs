@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{
     BlockingPop, Command, KeyCommand, ParseError, Reply as OperationReply, SeveralKeys, StringCommand,
-    integer, is,
+    integer, integer_argument, is,
 };
 use dkvs_resp::{Grouping, Reply};
 use dkvs_transaction::failure::Failure;
@@ -209,7 +209,7 @@ pub(crate) fn memory_usage(arguments: &[Bytes]) -> Result<Plan, Failure> {
     for option in arguments[3..].chunks(2) {
         match option {
             [name, count] if is(name, "SAMPLES") => {
-                if integer(count).ok_or(Failure::NO_INTEGER)? < 0 {
+                if integer_argument(count)? < 0 {
                     return Err(Failure::SYNTAX);
                 }
             }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::integer;
+use dkvs_commands::{integer, integer_argument};
 use dkvs_core::keyspace::RegisterName;
 use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_resp::Reply;
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// `WAIT replicas timeout`
 pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let replicas = integer(&arguments[1]).ok_or(Failure::NO_INTEGER)?;
+    let replicas = integer_argument(&arguments[1])?;
     let wrong = Failure::fixed("ERR timeout is not an integer or out of range");
     let deadline = match u64::try_from(integer(&arguments[2]).ok_or(wrong)?) {
         Ok(0) => None,

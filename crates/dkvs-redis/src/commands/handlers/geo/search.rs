@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use dkvs::register::{Collection, Kind, Value};
 use dkvs_commands::transaction::WorkingCopy;
-use dkvs_commands::{Command, Event, Item, Reply as OperationReply, integer, is};
+use dkvs_commands::{Command, Event, Item, Reply as OperationReply, integer_argument, is};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 
@@ -137,9 +137,7 @@ impl<'a> Search<'a> {
         let is_search = matches!(form, Form::Search | Form::SearchStore);
         match (option, rest) {
             (b"COUNT", [count, ..]) => {
-                let count = usize::try_from(integer(count).ok_or(Failure::NO_INTEGER)?)
-                    .ok()
-                    .filter(|count| *count > 0);
+                let count = usize::try_from(integer_argument(count)?).ok().filter(|count| *count > 0);
                 self.count = Some(count.ok_or(Failure::fixed("ERR COUNT must be > 0"))?);
                 return Ok(1);
             }
