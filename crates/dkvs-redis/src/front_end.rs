@@ -108,14 +108,13 @@ impl FrontEnd {
         };
         let transactions = Arc::new(Transactions::new(
             cluster.driver().clone(),
-            backpressure.clone(),
+            backpressure,
             workers.clone(),
             cluster.driver().page_memory().unwrap_or_else(machine::page_memory),
             BundleSizes::new(config.eviction.clone()),
             Arc::new(audience),
         ));
-        let registers =
-            Arc::new(Registers::new(cluster.driver().clone(), backpressure, transactions, tracking.clone()));
+        let registers = Arc::new(Registers::new(cluster.driver().clone(), transactions, tracking.clone()));
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
             writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),

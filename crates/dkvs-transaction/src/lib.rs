@@ -66,7 +66,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// One thread's handle to the transactions of a front end.
 pub struct Transactions {
     cluster: Driver,
-    backpressure: Backpressure,
+    /// The front end's budgets for long values and replies.
+    pub backpressure: Backpressure,
     /// The work that waits for a worker.
     pub work_queue: Arc<WorkQueue>,
     /// The long steps of all threads.

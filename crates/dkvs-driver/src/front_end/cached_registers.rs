@@ -38,7 +38,7 @@ impl Driver {
     pub fn run_in_cached_bundle(&self, db: u8, key: &[u8], command: &Command) -> Option<(Hit, Reply)> {
         let PageMemory { cache: pages, logs, .. } = self.registers().page_memory.get()?;
         let Some(mut hit) = self.find_register(db, &bundle_key(db)) else {
-            self.any_register(db, bundle_key(db).to_vec()).fill_for_later();
+            self.bundle(db).fill_for_later();
             return None;
         };
         let value = find_cached(key, db, hit.register_state()?.value.as_ref(), pages, logs)?;

@@ -13,16 +13,15 @@ use crate::driver::Driver;
 use crate::error::Error;
 
 impl Driver {
-    /// Returns the servers of the ring that are not in this process, except those whose disks are declared lost. Also
-    /// returns the number of servers in this process.
+    /// Returns the servers of the ring that are not in this process, except those whose disks are declared lost.
     #[must_use]
-    pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {
+    pub fn remote_servers(&self) -> Vec<ServerName> {
         let snapshot = self.snapshot();
         let ring = &snapshot.ring;
         let local = self.local_servers(&snapshot);
         let counts = |server: &_| ring.layouts().iter().any(|layout| layout.has(*server));
         let remote = ring.servers().indices().filter(|server| counts(server) && !local.contains(server));
-        (remote.map(|server| snapshot.name(server)).collect(), local.len())
+        remote.map(|server| snapshot.name(server)).collect()
     }
 
     /// The servers of the ring that are in this process.

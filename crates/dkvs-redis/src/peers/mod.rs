@@ -154,7 +154,7 @@ impl Peers {
         }
         let is_first = outboxes.in_order.is_empty();
         let mut remote =
-            if self.cluster.has_registers() { self.cluster.driver().remote_servers().0 } else { Vec::new() };
+            if self.cluster.has_registers() { self.cluster.driver().remote_servers() } else { Vec::new() };
         let own = self.cluster.driver().own_servers();
         // The servers after this one come first, so that each index is a distance along the list.
         remote.sort_by_key(|name| Some(name) < own.first());

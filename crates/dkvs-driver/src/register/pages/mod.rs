@@ -63,11 +63,6 @@ impl Opened {
             is_bundle: is_bundle(&self.reader.register.name),
         }
     }
-
-    /// Pairs `result` with this version.
-    pub fn with_result<T>(&self, result: T) -> Changed<T> {
-        Changed { version: self.version, result }
-    }
 }
 
 impl RegisterDriver {

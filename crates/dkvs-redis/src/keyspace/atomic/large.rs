@@ -1,6 +1,5 @@
 //! Replies from large collections that are too long for one request.
 
-use dkvs::register::Changed;
 use dkvs_commands::transaction::AttemptPages;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::keyspace::RegisterName;
@@ -14,13 +13,9 @@ pub(super) const LONG_READS_MAX: usize = 2;
 
 impl Registers {
     /// Builds a reply that is too long for a server, from the pages of one version. It blocks no writes.
-    pub(super) async fn read_long(
-        &self,
-        name: &RegisterName,
-        command: &Command,
-    ) -> Result<Changed<Reply>, Failure> {
+    pub(super) async fn read_long(&self, name: &RegisterName, command: &Command) -> Result<Reply, Failure> {
         let _permit = self.long_reads.acquire().await;
-        reply_budget::admit(&self.backpressure.replies).await?;
+        reply_budget::admit(&self.transactions.backpressure.replies).await?;
         let mut opened = self.cluster.register_named(name, None).open().await?;
         let snapshot = opened.snapshot();
         let run = |pages: AttemptPages| {
@@ -34,7 +29,6 @@ impl Registers {
             });
             async { ran.await.map_or_else(|failure| Ok(Err(failure)), |ran| ran.map(Ok)) }
         };
-        let reply = opened.reader.run(run).await??;
-        Ok(opened.with_result(reply))
+        opened.reader.run(run).await?
     }
 }

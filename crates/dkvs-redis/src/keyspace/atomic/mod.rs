@@ -2,8 +2,8 @@
 //!
 //! Reads and short changes go straight to the cluster, where the proposer coalesces them. Other changes are
 //! [transactions](dkvs_transaction), and so are pipelined changes of one key, which then share a sync. Long values wait
-//! for the same [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is
-//! long, so short values never queue behind long ones.
+//! for the same [backpressure](dkvs_transaction::backpressure) as those of quorum keys. A read learns from its first
+//! request whether its value is long, so short values never queue behind long ones.
 //!
 //! A *bundle* is a database whose keys all share one register. There, each command that the read cache does not answer
 //! is a transaction.
@@ -16,13 +16,13 @@ mod wake_up;
 
 use std::sync::Arc;
 
-use dkvs::register::{Changed, VALUE_LEN_MAX};
+use dkvs::register::VALUE_LEN_MAX;
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_core::keyspace::RegisterName;
 use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use dkvs_driver::Driver;
 use dkvs_transaction::Transactions;
-use dkvs_transaction::backpressure::{Backpressure, FETCH_SHORT};
+use dkvs_transaction::backpressure::FETCH_SHORT;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::jobs::{Done, Job};
 use dkvs_transaction::machine::workers::Workers;
@@ -38,7 +38,6 @@ pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
 
 pub(crate) struct Registers {
     cluster: Driver,
-    backpressure: Backpressure,
     /// Limits the concurrent reads whose replies are too long for a server to build. Each may hold many pages in
     /// memory.
     long_reads: Semaphore,
@@ -48,15 +47,9 @@ pub(crate) struct Registers {
 }
 
 impl Registers {
-    pub(crate) fn new(
-        cluster: Driver,
-        backpressure: Backpressure,
-        transactions: Arc<Transactions>,
-        tracking: Arc<Tracking>,
-    ) -> Self {
+    pub(crate) fn new(cluster: Driver, transactions: Arc<Transactions>, tracking: Arc<Tracking>) -> Self {
         Self {
             cluster,
-            backpressure,
             long_reads: Semaphore::new(large::LONG_READS_MAX),
             transactions,
             followed: Arc::default(),
@@ -69,7 +62,7 @@ impl Registers {
         let transactions = self.transactions.with_thread(cluster.clone(), workers);
         Arc::new(Self {
             followed: self.followed.clone(),
-            ..Self::new(cluster, self.backpressure.clone(), transactions, self.tracking.clone())
+            ..Self::new(cluster, transactions, self.tracking.clone())
         })
     }
 
@@ -82,7 +75,7 @@ impl Registers {
         let fits_message = command.class() != Class::Long && !command.carries_long_string();
         let is_direct = fits_message || command.is_too_long();
         if name.keyspace().owners_run_commands() && is_direct {
-            let ran = self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
+            let ran = self.run_directly(&name, &command).await;
             if !Self::needs_transaction(&ran) {
                 return ran;
             }
@@ -94,26 +87,23 @@ impl Registers {
         Ok((reply, charge))
     }
 
-    /// Runs a read or a short change, and also returns the register's version.
-    async fn run_directly(
-        &self,
-        name: &RegisterName,
-        command: &Command,
-    ) -> Result<Charged<Changed<Reply>>, Failure> {
-        let ran = if command.is_too_long() {
+    /// Runs a read or a short change.
+    async fn run_directly(&self, name: &RegisterName, command: &Command) -> Result<Charged<Reply>, Failure> {
+        let backpressure = &self.transactions.backpressure;
+        let reply = if command.is_too_long() {
             return Err(Failure::value_too_long());
         } else if returns_value(command) {
             self.read_value(name, command).await?
         } else {
-            let permit = self.backpressure.admit_write(command.carried_len()).await;
+            let permit = backpressure.admit_write(command.carried_len()).await;
             let timeout = permit.as_ref().map(|permit| permit.timeout);
-            self.cluster.register_named(name, timeout).unless_held().run(command).await?
+            self.cluster.register_named(name, timeout).unless_held().run(command).await?.result
         };
-        let is_too_long = matches!(ran.result, Reply::Error(CommandError::ReplyTooLong));
+        let is_too_long = matches!(reply, Reply::Error(CommandError::ReplyTooLong));
         // Boxed, so that this rare path does not enlarge every command's future.
-        let ran = if is_too_long { Box::pin(self.read_long(name, command)).await? } else { ran };
-        let charge = reply_budget::charge(&self.backpressure.replies, ran.result.carried_len());
-        Ok((ran, charge))
+        let reply = if is_too_long { Box::pin(self.read_long(name, command)).await? } else { reply };
+        let charge = reply_budget::charge(&backpressure.replies, reply.carried_len());
+        Ok((reply, charge))
     }
 
     /// Whether a command has done nothing at its proposer, but may succeed as a transaction. A transaction can become a
@@ -127,17 +117,16 @@ impl Registers {
         matches!(kind, FailureKind::Oversized | FailureKind::Held)
     }
 
-    async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Changed<Reply>, Failure> {
-        let mut read = self.cluster.register_named(name, None).run(&FETCH_SHORT).await?;
-        if let Reply::Whole(value) = &mut read.result {
+    async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Reply, Failure> {
+        let fetched = self.cluster.register_named(name, None).run(&FETCH_SHORT).await?.result;
+        if let Reply::Whole(value) = fetched {
             // Reading a value does not depend on the time.
-            read.result = command.run(&mut Slot::new(value.take(), 0));
-            return Ok(read);
+            return Ok(command.run(&mut Slot::new(value, 0)));
         }
-        let Reply::Integer(len) = read.result else { return Ok(read) };
+        let Reply::Integer(len) = fetched else { return Ok(fetched) };
         let len = usize::try_from(len).unwrap_or(0).min(read_len_max(command));
-        let permit = self.backpressure.admit_read(len).await?;
-        Ok(self.cluster.register_named(name, Some(permit.timeout)).run(command).await?)
+        let permit = self.transactions.backpressure.admit_read(len).await?;
+        Ok(self.cluster.register_named(name, Some(permit.timeout)).run(command).await?.result)
     }
 }
 
