@@ -9,9 +9,11 @@ use axum::extract::{Query, State};
 use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
+use dkvs::servers::ServerEntry;
 use dkvs::{Client, Partition, check_key};
 use dkvs_browse::Space;
 use dkvs_core::numbering;
+use dkvs_core::ring::position::PARTITIONS;
 use dkvs_json::{Copies, DatacenterJson, ServerJson};
 use futures::future::join3;
 use serde::Deserialize;
@@ -28,8 +30,6 @@ const NODES_SHOWN_MAX: usize = 16_384;
 /// A server that does not answer within this time is reported as down. The live page asks again to confirm.
 const STATUS_TIME_MAX: Duration = Duration::from_millis(500);
 
-const PARTITIONS: f64 = 65_536.0;
-
 // ---------------------------------------------------------------------------------------------------- status
 
 /// Queries all servers concurrently, with a short timeout.
@@ -40,10 +40,9 @@ pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value
     let ((ring, reports), registers, bundles) =
         join3(client.health(STATUS_TIME_MAX), registers, bundles).await;
     let change = if ring.is_changing() { change(client).await } else { Value::Null };
-    let names = ring.servers().iter().map(|entry| &entry.name);
-    let servers: Vec<_> = names
-        .zip(&reports)
-        .map(|(name, report)| ServerJson::of(&ring, name, report, registers.get(name)))
+    let servers = ring.servers().iter().zip(&reports);
+    let servers: Vec<_> = servers
+        .map(|(entry, report)| ServerJson::of(&ring, entry, report, registers.get(&entry.name)))
         .collect();
     Json(json!({
         "ok": reports.iter().any(|report| report.status.is_ok()),
@@ -95,21 +94,17 @@ fn ring_json(client: &Client) -> String {
     let ring = client.ring();
     let quorum = client.quorum(None, None, None);
     let (n, r, w) = quorum.map_or((1, 1, 1), |quorum| (quorum.n(), quorum.r(), quorum.w()));
-    let mut counts = vec![(0_u32, 0_u32); ring.servers().len()];
-    for partition in (0..=u16::MAX).map(Partition::new) {
-        for (rank, owner) in ring.owners(partition, ring.copies()).iter().enumerate() {
-            let (first, all) = &mut counts[owner.as_usize()];
-            *first += u32::from(rank == 0);
-            *all += 1;
-        }
+    let mut headed = vec![0.0_f64; ring.servers().len()];
+    for partition in Partition::all() {
+        headed[ring.owners(partition, 1)[0].as_usize()] += 1.0 / PARTITIONS as f64;
     }
-    let part = |count| (f64::from(count) / PARTITIONS * 1e4).round() / 1e4;
-    let server = |(entry, (first, all)): (&dkvs::servers::ServerEntry, &(u32, u32))| {
+    let rounded = |part: f64| (part * 1e4).round() / 1e4;
+    let server = |((entry, share), owned): ((&ServerEntry, f64), f64)| {
         let name = entry.name.to_string();
         let nodes = entry.nodes;
-        json!({ "server": name, "nodes": nodes, "share": part(*first), "owned": part(*all) })
+        json!({ "server": name, "nodes": nodes, "share": rounded(share), "owned": rounded(owned) })
     };
-    let servers: Vec<Value> = ring.servers().iter().zip(&counts).map(server).collect();
+    let servers: Vec<Value> = ring.servers().iter().zip(headed).zip(ring.shares()).map(server).collect();
     let node = |node: &dkvs::Node| {
         let server = ring.servers()[node.server].name.to_string();
         json!({ "token": node.token.to_string(), "server": server })

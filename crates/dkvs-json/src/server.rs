@@ -1,7 +1,8 @@
 //! The JSON for one server in `status`.
 
 use dkvs::register::{RefusedCommand, RegisterStatus};
-use dkvs::{HealthState, Liveness, Peer, RequestsReport, Ring, ServerHealth, ServerName, Status};
+use dkvs::servers::ServerEntry;
+use dkvs::{HealthState, Liveness, Peer, RequestsReport, Ring, ServerHealth, Status};
 use serde::Serialize;
 
 use crate::Answered;
@@ -115,19 +116,16 @@ impl ServerJson {
     #[must_use]
     pub fn of(
         ring: &Ring,
-        name: &ServerName,
+        entry: &ServerEntry,
         report: &ServerHealth,
         registers: Option<&RegisterStatus>,
     ) -> Self {
         let health = report.health.as_ref().ok();
         let state = health.map(|health| health.state);
+        let up = |status: &Status| status_json(ring, status.clone(), report);
         Self {
-            status: Answered::of(name, &report.status, |status| status_json(ring, status.clone(), report)),
-            datacenter: ring
-                .servers()
-                .position(name)
-                .and_then(|at| ring.servers()[at].datacenter())
-                .map(String::from),
+            status: Answered::of(&entry.name, &report.status, up),
+            datacenter: entry.datacenter().map(String::from),
             health: state.map_or("down", HealthState::name),
             health_reason: health.map(|health| health.reason.clone()).filter(|reason| !reason.is_empty()),
             health_advice: state.and_then(HealthState::advice),

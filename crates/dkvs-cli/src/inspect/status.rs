@@ -110,10 +110,9 @@ pub(super) async fn run(client: &Client, waited: Waited, out: &mut Output) -> Re
         Some(Failure::Unhealthy(problems.clone()))
     };
     let datacenters = DatacenterJson::all(&ring, &reports);
-    let rows: Vec<_> = names(&ring).zip(reports).collect();
     match out.format() {
         Format::Text | Format::Raw => {
-            write_servers(&ring, &rows, &registers, &bundled, out)?;
+            write_servers(&ring, &reports, &registers, &bundled, out)?;
             datacenters::write_table(&ring, &datacenters, out)?;
             registers::write_table(&ring, &registers, &bundled, out)?;
             bundles::write_table(&bundles, out)?;
@@ -121,10 +120,10 @@ pub(super) async fn run(client: &Client, waited: Waited, out: &mut Output) -> Re
                 out.text(format_args!("\nrevoked: {}\n", one_line(&Vec::from_iter(names).join(", "))))?;
             }
             out.finish()?;
-            for (name, report) in &rows {
+            for (name, report) in names(&ring).zip(&reports) {
                 remark_on(&ring, name, report);
             }
-            for remark in &remarks_on_peers(&ring, &rows) {
+            for remark in &remarks_on_peers(&ring, &reports) {
                 note(remark);
             }
             warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
@@ -140,10 +139,10 @@ pub(super) async fn run(client: &Client, waited: Waited, out: &mut Output) -> Re
         }
         Format::Json => {
             let outcome = OutcomeJson::of(failure.as_ref());
-            let server = |((name, report), registers): (_, Option<_>)| {
-                ServerJson::of(&ring, name, &report, registers.as_ref())
+            let server = |((entry, report), registers): (_, Option<_>)| {
+                ServerJson::of(&ring, entry, report, registers.as_ref())
             };
-            let servers = rows.into_iter().zip(registers).map(server).collect();
+            let servers = ring.servers().iter().zip(&reports).zip(registers).map(server).collect();
             let has_registers = client.has_registers();
             let redis_db0 = ring.features().numbering_name();
             out.json(&StatusJson {
@@ -212,31 +211,31 @@ fn unsettled(Answers { ring, reports, registers, change, .. }: &Answers) -> Opti
 
 fn write_servers(
     ring: &Ring,
-    rows: &[(&ServerName, ServerHealth)],
+    reports: &[ServerHealth],
     registers: &[Option<RegisterStatus>],
     bundled: &[BundleKeys],
     out: &mut Output,
 ) -> Result<(), Failure> {
     let mut table = vec![HEADING.map(str::to_owned).to_vec()];
-    for (at, (entry, (_, report))) in ring.servers().iter().zip(rows).enumerate() {
+    for (at, (entry, report)) in ring.servers().iter().zip(reports).enumerate() {
         table.push(status_row(entry, report, registers[at].as_ref(), &bundled[at]));
     }
-    if rows.len() > AT_A_GLANCE {
+    if reports.len() > AT_A_GLANCE {
         table[1..].sort_by_key(|row| row[1] == "up");
     }
     if ring.servers().datacenters().is_empty() {
         remove_column(&mut table, "DATACENTER");
     }
-    if !rows
+    if !reports
         .iter()
-        .any(|(_, report)| report.status.as_ref().is_ok_and(|status| secret_in_use(status).is_some()))
+        .any(|report| report.status.as_ref().is_ok_and(|status| secret_in_use(status).is_some()))
     {
         remove_column(&mut table, "SECRET");
     }
-    if !rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|status| status.disk_free.is_some())) {
+    if !reports.iter().any(|report| report.status.as_ref().is_ok_and(|status| status.disk_free.is_some())) {
         remove_column(&mut table, "DISK FREE");
     }
-    if rows.iter().all(|(_, report)| report.memory.is_none()) {
+    if reports.iter().all(|report| report.memory.is_none()) {
         remove_column(&mut table, "MEMORY");
     }
     let numbers: Vec<_> = (0..table[0].len())
@@ -417,8 +416,8 @@ fn remark_on(ring: &Ring, name: &ServerName, report: &ServerHealth) {
     }
 }
 
-fn remarks_on_peers(ring: &Ring, rows: &[(&ServerName, ServerHealth)]) -> Vec<String> {
-    let members = rows.iter().filter_map(|(name, report)| Some((*name, member(report)?)));
+fn remarks_on_peers(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
+    let members = names(ring).zip(reports).filter_map(|(name, report)| Some((name, member(report)?)));
     let remarks = members.flat_map(|(name, status)| {
         status.peers.iter().flat_map(move |peer| peer_remarks::of(ring, name, status, peer))
     });
