@@ -82,11 +82,7 @@ fn show_latest(got: Got, out: &mut Output) -> Result<(), Failure> {
 }
 
 fn show_siblings(key: &[u8], got: Got, out: &mut Output) -> Result<(), Failure> {
-    if got.siblings().iter().any(Option::is_some) {
-        out.siblings(key, &got)
-    } else {
-        Err(Failure::NotFound(Box::new(got)))
-    }
+    if got.live() > 0 { out.siblings(key, &got) } else { Err(Failure::NotFound(Box::new(got))) }
 }
 
 /// Reads the value of a key that the operation needs. If the key has siblings, it returns the latest.

@@ -60,8 +60,7 @@ pub(crate) async fn join(
     loop {
         let view = client.cluster().await?.view;
         let present = view.goal().clone();
-        let new: Vec<&ServerName> =
-            servers.clone().filter(|name| present.servers.position(name).is_none()).collect();
+        let new: Vec<&ServerName> = servers.clone().filter(|name| !present.has(name)).collect();
         if new.is_empty() {
             return Ok((0, view));
         }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dkvs_metrics::{Metric, Source, Value};
+use dkvs_metrics::{Metric, Source};
 use parking_lot::{Condvar, Mutex};
 
 /// New lines are dropped while the queue holds this many bytes.
@@ -139,6 +139,6 @@ impl Write for Queued {
 impl Source for Metrics {
     fn metrics(&self) -> Vec<Metric> {
         let help = "Log lines that were lost, because stderr was full or closed.";
-        vec![Metric::new("log_lines_dropped", help, Value::count(&DROPPED))]
+        vec![Metric::counter("log_lines_dropped", help, &DROPPED)]
     }
 }

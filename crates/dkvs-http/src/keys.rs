@@ -201,7 +201,7 @@ impl Event for Got {
 
     fn data(&self) -> Json_ {
         let mut data = siblings(self);
-        data["found"] = self.siblings().iter().any(Option::is_some).into();
+        data["found"] = (self.live() > 0).into();
         data
     }
 

@@ -7,7 +7,7 @@ use std::vec;
 use dkvs::Bytes;
 use dkvs::register::{Kind, STRING_LEN_MAX, Value, Versioned};
 use dkvs_commands::EntryOrder;
-use dkvs_commands::transaction::{KeyRecord, WorkingCopy};
+use dkvs_commands::transaction::KeyRecord;
 use dkvs_driver::register::pages::download::Download;
 use tokio::sync::Mutex;
 
@@ -113,7 +113,7 @@ pub(crate) async fn look_up(cluster: &Cluster, db: u8, names: &[Bytes]) -> Resul
         let mut opened = register.open().await?;
         let snapshot = opened.snapshot();
         let attempt = |pages| {
-            let mut copy = WorkingCopy::of_bundle(snapshot.slot.value.clone(), snapshot.clock, &pages);
+            let mut copy = snapshot.working_copy(&pages);
             let values = names.iter().map(|name| copy.value(name)).collect::<Result<Vec<_>, _>>();
             ready(copy.discard().map(|()| values))
         };

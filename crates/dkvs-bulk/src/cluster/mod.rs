@@ -24,8 +24,8 @@ pub(crate) use self::pipeline::{KeyJob, Pipeline};
 pub(crate) use self::revoked::names_in_words;
 pub(crate) use self::window::Window;
 pub(crate) use self::write::{
-    change_for, check_version, create_collection, has_live, put, put_in_run, set, set_in_run,
-    store_collection, try_change, values_len,
+    change_for, check_version, create_collection, put, put_in_run, set, set_in_run, store_collection,
+    try_change, values_len,
 };
 use crate::error::{Error, is_transient};
 

@@ -147,10 +147,6 @@ pub(crate) fn check_version(cluster: &Cluster, version: u64) -> Result<(), Error
     Ok(())
 }
 
-pub(crate) fn has_live(got: &Got) -> bool {
-    got.siblings().iter().any(Option::is_some)
-}
-
 pub(crate) fn values_len(got: &Got) -> usize {
     got.siblings().iter().flatten().map(Bytes::len).sum()
 }

@@ -16,9 +16,7 @@ use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
 
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
-use crate::cluster::{
-    Cluster, KeyJob, change_for, check_version, create_collection, has_live, put, set, try_change,
-};
+use crate::cluster::{Cluster, KeyJob, change_for, check_version, create_collection, put, set, try_change};
 use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::has_expired;
@@ -127,7 +125,7 @@ async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) 
     if values.is_empty() {
         return Ok(Added::Known);
     }
-    let added = if has_live(&got) { Added::Beside } else { Added::Written };
+    let added = if got.live() > 0 { Added::Beside } else { Added::Written };
     let mut context = if replaces { got.context().clone() } else { Context::default() };
     drop(got);
     for value in &values {
@@ -141,7 +139,7 @@ async fn add_collection(cluster: &Cluster, key: &Bytes, value: register::Value) 
     if has_expired(value.expires, cluster.now()) {
         return Ok(Added::Expired);
     }
-    if !has_live(&cluster.get(key).await?) && create_collection(cluster, key, value.clone()).await? {
+    if cluster.get(key).await?.live() == 0 && create_collection(cluster, key, value.clone()).await? {
         return Ok(Added::Written);
     }
     let is_same = |found: register::Value| found.kind == value.kind && found.bytes == value.bytes;

@@ -6,7 +6,7 @@ use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
 
 use crate::bundle::{Difference, Summary};
-use crate::cluster::{Cluster, KeyJob, has_live, put, put_in_run, set, set_in_run};
+use crate::cluster::{Cluster, KeyJob, put, put_in_run, set, set_in_run};
 use crate::error::Error;
 use crate::format::{Content, Sibling};
 use crate::large::{Fingerprint, ImportedKey, Likeness, Payload, download};
@@ -124,7 +124,7 @@ pub(super) async fn settle_extra(
         Some(db) => of_register(cluster, db, key).await?,
         None => {
             let got = cluster.get(key).await?;
-            if access == Access::Replace && has_live(&got) {
+            if access == Access::Replace && got.live() > 0 {
                 cluster.retry(|| cluster.client.delete(key.clone()).context(got.context())).await?;
             }
             of_quorum_key(&got)
@@ -147,7 +147,7 @@ fn of_quorum_key(got: &Got) -> Option<Summary> {
         let digest = Fingerprint::of_flat(Kind::STRING, value).digest(Likeness::Moved);
         return Some(Summary { digest, expires: only.expires });
     }
-    has_live(got).then(|| Summary { digest: rand::random(), expires: None })
+    (got.live() > 0).then(|| Summary { digest: rand::random(), expires: None })
 }
 
 fn sibling(value: Bytes, expires: Option<WallMs>) -> Sibling {

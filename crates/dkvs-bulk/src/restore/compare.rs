@@ -5,7 +5,6 @@
 
 use dkvs::{Got, Version, WallMs, register};
 
-use crate::cluster::has_live;
 use crate::format::{Content, RegisterLine, Sibling, expiry_in_file};
 use crate::has_expired;
 use crate::large::Found;
@@ -41,7 +40,7 @@ pub(super) fn of_corrupt_key(saved: &[Sibling], now: WallMs) -> Effect {
 /// The effect on a key that merges and holds a collection. The backup has its merged value, in the form of a
 /// register's.
 pub(super) fn of_collection(saved: &register::Value, found: &Got, now: WallMs) -> Effect {
-    effect(!has_expired(saved.expires, now), has_live(found), found.last_write().as_ref() == Some(saved))
+    effect(!has_expired(saved.expires, now), found.live() > 0, found.last_write().as_ref() == Some(saved))
 }
 
 fn is_wanted(saved: &[Sibling], now: WallMs) -> bool {

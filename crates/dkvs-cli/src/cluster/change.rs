@@ -10,6 +10,7 @@ use std::time::Duration;
 use dkvs::cluster::{self, ChangeError, ClusterStatus, Layout, MemberState, Moving, ServerEntry, View};
 use dkvs::{Client, Ring, ServerName, Status, machines};
 use dkvs_bulk::terminal::note;
+use dkvs_core::quorum::N_DEFAULT;
 use futures::future::join_all;
 use serde::Serialize;
 
@@ -18,9 +19,6 @@ use crate::args::cluster::{ClusterCommand, name, names};
 use crate::connect::read_servers;
 use crate::failure::Failure;
 use crate::output::{self, Format, Output};
-
-/// An N that is enough for most clusters.
-const COPIES_USUAL: usize = 3;
 
 /// The amount of data to move is shown only if all servers answer within this time.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
@@ -119,7 +117,7 @@ pub(super) async fn run(
                 out.text(format_args!("{line}\n"))?;
             }
             out.finish()?;
-            let more = COPIES_USUAL.min(next.goal().copies_max());
+            let more = N_DEFAULT.min(next.goal().copies_max());
             if next.goal().all_copies() < more && !matches!(command, ClusterCommand::Copies { .. }) {
                 note(&format!("to survive more failures: dkvs-client cluster copies {more}"));
             }

@@ -69,12 +69,9 @@ pub(super) fn servers(
 
 /// The zone that a machine's servers share: the one that it was given, or one of its own.
 fn zone_of_machine(host: &ServerEntry) -> Zone {
-    let own = Zone::of_host(host.name.host());
     match &host.zone {
         Some(zone) if !zone.local_name().is_empty() => zone.clone(),
-        Some(_) | None => {
-            host.datacenter().and_then(|name| Zone::in_datacenter(name, Some(&own))).unwrap_or(own)
-        }
+        Some(_) | None => Zone::of_machine(host.name.host(), host.zone.as_ref()),
     }
 }
 

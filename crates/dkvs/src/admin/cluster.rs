@@ -84,12 +84,12 @@ impl ClusterStatus {
 
     /// Servers that the change adds.
     pub fn joining(&self) -> impl Iterator<Item = &ServerName> {
-        names(self.view.goal()).filter(|name| self.view.old.servers.position(name).is_none())
+        names(self.view.goal()).filter(|name| !self.view.old.has(name))
     }
 
     /// Servers that the change removes.
     pub fn leaving(&self) -> impl Iterator<Item = &ServerName> {
-        names(&self.view.old).filter(|name| self.view.goal().servers.position(name).is_none())
+        names(&self.view.old).filter(|name| !self.view.goal().has(name))
     }
 
     /// Unavailable servers that block the change.
@@ -102,7 +102,7 @@ impl ClusterStatus {
         // The change does not wait for a server whose disk is lost, unless the new layout has that server too.
         let is_needed = move |name: &&ServerName| {
             let Some(new) = new else { return false };
-            !lost.contains(name) || new.servers.position(name).is_some()
+            !lost.contains(name) || new.has(name)
         };
         self.members.iter().filter(is_away).map(|member| &member.server).filter(is_needed)
     }
@@ -186,7 +186,7 @@ impl Client {
     /// # Errors
     /// The same as for [`Client::change`].
     pub async fn recover(&self, epoch: u64, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
-        let is_done = |view: &View| lost.iter().all(|name| view.goal().servers.position(name).is_none());
+        let is_done = |view: &View| lost.iter().all(|name| !view.goal().has(name));
         self.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
     }
 
@@ -360,7 +360,7 @@ pub fn add(
     nodes: Option<u32>,
     zone: Option<Zone>,
 ) -> Result<Layout, Error> {
-    if layout.servers.position(&server).is_some() {
+    if layout.has(&server) {
         return Err(Error::Usage(format!("{} is in the cluster already", server.ring_text())));
     }
     let mut entries = entries(layout);
@@ -395,7 +395,7 @@ pub fn remove(layout: &Layout, server: &ServerName) -> Result<Layout, Error> {
 /// # Errors
 /// [`Error::Usage`] if `server` is not a member, or `with` is another member.
 pub fn replace(layout: &Layout, server: &ServerName, with: ServerName) -> Result<Layout, Error> {
-    if *server != with && layout.servers.position(&with).is_some() {
+    if *server != with && layout.has(&with) {
         return Err(Error::Usage(format!("{} is in the cluster already", with.ring_text())));
     }
     // A new disk changes no placement.
