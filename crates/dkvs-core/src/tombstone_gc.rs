@@ -174,15 +174,14 @@ impl Watches {
         }
     }
 
-    /// Ends the watches on these keys, because their records or hints have changed.
-    pub fn changed<'a>(&mut self, keys: impl IntoIterator<Item = &'a [u8]>) {
+    /// Ends the watches on this key, because its record or hints have changed.
+    pub fn changed(&mut self, key: &[u8]) {
         if self.watched == 0 {
             return;
         }
-        for key in keys.into_iter().map(|key| self.digester.digest(key)) {
-            for cycle in self.cycles.values_mut() {
-                self.watched -= usize::from(cycle.remove(key));
-            }
+        let key = self.digester.digest(key);
+        for cycle in self.cycles.values_mut() {
+            self.watched -= usize::from(cycle.remove(key));
         }
     }
 

@@ -104,7 +104,7 @@ impl Writer for PartWriter<'_> {
 }
 
 /// Initial capacity in bytes, so that most messages need no reallocation.
-pub(crate) const USUAL_LEN: usize = 256;
+const USUAL_LEN: usize = 256;
 
 /// The message's bytes.
 #[must_use]

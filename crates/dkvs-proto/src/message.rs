@@ -65,9 +65,7 @@ impl Request {
     /// Encodes the request as a frame's kind and body.
     #[must_use]
     pub fn encode(&self) -> (Kind, Vec<u8>) {
-        let mut body = Vec::with_capacity(codec::USUAL_LEN);
-        self.encode_within(&mut body, usize::MAX);
-        (self.kind(), body)
+        (self.kind(), codec::to_vec(self))
     }
 
     /// Appends the encoded body if it has at most `len_max` bytes. Returns whether it did.

@@ -23,7 +23,7 @@ use dkvs_core::causal::version::VersionVector;
 use dkvs_core::limits::{SIBLINGS_LEN_MAX, VERSION_VECTOR_LEN_MAX};
 
 use crate::dot::read_dot;
-pub use crate::dot::write_dot;
+pub use crate::dot::{DOT_LEN, first_dot, write_dot};
 use crate::part;
 use crate::read::Reader;
 
@@ -34,7 +34,6 @@ const FLAG_EXPIRES: u8 = 2;
 
 /// The bytes of a checksum: a CRC-32, big-endian, which follows the bytes that it protects.
 pub const CRC_LEN: usize = 4;
-pub(crate) const DOT_LEN: usize = 20;
 
 /// Why a record could not be decoded. On disk this means corruption, to be repaired from another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -23,7 +23,6 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, placement};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_storage::Keyspace;
 use tokio::time::Instant;
 
 use crate::kind::RecordKind;
@@ -75,8 +74,7 @@ impl Pair {
 
 /// One server's anti-entropy state.
 pub struct AntiEntropy {
-    /// The keyspace that is compared: quorum keys or registers.
-    pub keyspace: Keyspace,
+    kind: RecordKind,
     /// The state for each server, in ring order. The entry for this server itself shares no partitions.
     pairs: Vec<Pair>,
     /// Time between exchanges with one peer; zero disables them.
@@ -90,7 +88,7 @@ pub struct AntiEntropy {
 impl AntiEntropy {
     /// Creates the state for server `me`.
     pub fn new(
-        keyspace: Keyspace,
+        kind: RecordKind,
         ring: &Ring,
         me: ServerIndex,
         interval: Duration,
@@ -98,14 +96,14 @@ impl AntiEntropy {
     ) -> Self {
         let pair = |(server, shared)| Pair {
             shared,
-            is_far: RecordKind::of(keyspace).schema().is_relayed() && ring.is_far(me, server),
+            is_far: kind.schema().is_relayed() && ring.is_far(me, server),
             agreed: Cell::default(),
             differing: Cell::default(),
             moved: Cell::default(),
             is_settled: Cell::default(),
         };
         Self {
-            keyspace,
+            kind,
             pairs: ring.servers().indices().zip(placement::shared_partitions(ring, me)).map(pair).collect(),
             interval,
             exchanges: RefCell::default(),
@@ -159,7 +157,7 @@ impl AntiEntropy {
                     let Some(node) = Node::new(level, digits) else {
                         return invalid("there is no such node in a hash tree");
                     };
-                    match replica.tree_sum(self.keyspace, node, &pair.shared) {
+                    match replica.tree_sum(self.kind, node, &pair.shared) {
                         None => return Ok(RepairAnswer::NotBuilt),
                         Some(ours) if ours == theirs => {}
                         Some(_) => differing.push(digits),
@@ -179,10 +177,10 @@ impl AntiEntropy {
             Compare::Keys { .. } | Compare::Sum { .. } if !self.admit(from) => Ok(RepairAnswer::Busy),
             Compare::Sum { after, last, sum } => {
                 let theirs = HashSum { sum, end: Some(last).filter(|last| !last.is_empty()) };
-                Ok(RepairAnswer::Same(replica.hash_sum(self.keyspace, after).await? == theirs))
+                Ok(RepairAnswer::Same(replica.hash_sum(self.kind, after).await? == theirs))
             }
             Compare::Keys { after, until, last, entries } => {
-                let HashPage { hashes: ours, end, .. } = replica.hashes(self.keyspace, after, until).await?;
+                let HashPage { hashes: ours, end, .. } = replica.hashes(self.kind, after, until).await?;
                 // Compare only as far as both servers' pages reach. An empty `last` means the end of the range.
                 let last = match end {
                     Some(end) if last.is_empty() || end < last => end,
@@ -233,7 +231,7 @@ mod tests {
     /// The first of three servers that own all keys.
     fn anti_entropy() -> AntiEntropy {
         let ring = Ring::new(servers::parse("a 1 1\nb 1 1\nc 1 1", "servers.txt").unwrap());
-        AntiEntropy::new(Keyspace::Records, &ring, ServerIndex::new(0), Duration::from_secs(10), 0)
+        AntiEntropy::new(RecordKind::QuorumKey, &ring, ServerIndex::new(0), Duration::from_secs(10), 0)
     }
 
     #[tokio::test(start_paused = true)]
@@ -264,7 +262,7 @@ mod tests {
         // With two copies, this server shares each partition with one peer.
         let ring = Ring::new(servers::parse(&list.join("\n"), "servers.txt").unwrap()).with_copies(2);
         let anti_entropy =
-            AntiEntropy::new(Keyspace::Records, &ring, ServerIndex::new(0), EXCHANGE_SILENCE_MAX, 0);
+            AntiEntropy::new(RecordKind::QuorumKey, &ring, ServerIndex::new(0), EXCHANGE_SILENCE_MAX, 0);
         let admitted = [1, 2, 3, 4, 5, 1].map(|peer| anti_entropy.admit(ServerIndex::new(peer)));
         assert_eq!(admitted, [true, true, true, true, false, true]);
     }

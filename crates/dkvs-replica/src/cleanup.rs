@@ -34,7 +34,7 @@ pub async fn run(replica: Rc<Replica>, ring: Arc<Ring>, me: ServerIndex) {
             // The scan sees the previous ring's writes only once they are committed.
             replica.all_done(false).await?;
         }
-        let page = replica.keys_in(kind.keyspace(), &others, after).await?;
+        let page = replica.keys_in(kind, &others, after).await?;
         let keys = Vec::from_iter(page.keys.into_iter().map(|(key, _)| key));
         replica.visit_run(kind, &keys, Pacing::KeepUp(None), &|index| remove(kind, &keys[index])).await?;
         Ok::<_, ReplicaError>(page.end)

@@ -17,7 +17,6 @@ use dkvs_storage::{Keyspace, ScanLimit};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
-use crate::clock::Clock;
 use crate::disk::expiry::{Expiring, start_of};
 use crate::disk::scan;
 use crate::kind::RecordKind;
@@ -42,11 +41,11 @@ const REMOVED_LEN_MIN: usize = 1 << 10;
 /// Each owner drops its own copy, so a key is counted as expired only where `is_first_owner` holds.
 pub async fn run<F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica>,
-    clock: Rc<Clock>,
     witness: impl Fn() -> F,
     remove_parts: impl AsyncFn(&Bytes),
     is_first_owner: impl Fn(&[u8]) -> bool,
 ) {
+    let clock = &replica.clock;
     // An earlier instance of this task may have been cancelled while `next_expiry` was too high.
     replica.note_expiry(0);
     // Discard the last confirmed time, because on the previous ring this server may have been its own witness.

@@ -41,7 +41,6 @@ pub mod registers {
 
     pub use crate::disk::collection::PageKeys;
     pub use crate::disk::register::{Due, Trust, VoteNote, storage_key_of};
-    pub use crate::replica::registers::acceptor::Promised;
     pub use crate::replica::registers::pages::permits::PagePermit;
     pub use crate::replica::registers::pages::pins::Pin;
     pub use crate::replica::registers::pages::source::PagesRead;

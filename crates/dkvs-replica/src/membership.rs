@@ -21,6 +21,7 @@ use std::rc::Rc;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::paxos::{Ballot, TooLate, Votes};
 use dkvs_core::membership::view::{DiskId, View};
+use dkvs_core::ring::placement;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Ring, RingId};
 use dkvs_proto::message::Refusal;
@@ -232,7 +233,7 @@ impl Views {
         match ring.servers().position(&self.name) {
             None => Seat::Outside,
             Some(_) if view.disks.get(&self.name).is_some_and(is_other) => Seat::OtherDisk,
-            Some(me) if ring.layouts().iter().any(|layout| layout.has(me)) => Seat::Member(me),
+            Some(me) if placement::members(ring).any(|member| member == me) => Seat::Member(me),
             Some(_) => Seat::Outside,
         }
     }

@@ -22,7 +22,6 @@ use dkvs_storage::{Contents, ScanLimit, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::clock::Clock;
 use crate::disk::note::{self, read_note};
 use crate::disk::scan::{self, Corrupt, beyond};
 use crate::disk::{key_at, partition_at, start_of};
@@ -104,13 +103,7 @@ impl ScrubbedPage {
 }
 
 /// Scans all entries at `bytes_per_s` (0 disables it), counts the pass in `passes`, and repeats after `pause`.
-pub async fn run(
-    replica: Rc<Replica>,
-    clock: Rc<Clock>,
-    bytes_per_s: u64,
-    pause: Duration,
-    passes: Rc<Cell<u64>>,
-) {
+pub async fn run(replica: Rc<Replica>, bytes_per_s: u64, pause: Duration, passes: Rc<Cell<u64>>) {
     if bytes_per_s == 0 {
         return;
     }
@@ -120,7 +113,7 @@ pub async fn run(
     loop {
         let next_kind = position.kind.saturating_add(1);
         let is_last = usize::from(next_kind) >= RecordKind::ALL.len();
-        pass(&replica, position, &clock, bytes_per_s).await;
+        pass(&replica, position, bytes_per_s).await;
         position = ScrubPosition { kind: if is_last { 0 } else { next_kind }, after: None };
         replica.note_at_close(NOTE, note::encode(&position));
         if is_last {
@@ -131,7 +124,7 @@ pub async fn run(
 }
 
 /// Scans the remaining entries of one kind.
-async fn pass(replica: &Rc<Replica>, mut position: ScrubPosition, clock: &Clock, bytes_per_s: u64) {
+async fn pass(replica: &Rc<Replica>, mut position: ScrubPosition, bytes_per_s: u64) {
     let Some(&kind) = RecordKind::ALL.get(usize::from(position.kind)) else { return };
     let pace = Pace::new(bytes_per_s);
     let entry_len_min =
@@ -145,7 +138,7 @@ async fn pass(replica: &Rc<Replica>, mut position: ScrubPosition, clock: &Clock,
             saved_at = Instant::now();
         }
         let after = &mut position.after;
-        let reason = match read_page(replica, kind, after.as_deref(), clock).await {
+        let reason = match read_page(replica, kind, after.as_deref()).await {
             Ok(ScrubbedPage { last: None, unreadable_gap: None, .. }) => break,
             Ok(ScrubbedPage { last, entries, bytes, unreadable_gap, corrupt_keys, reclaimable, paged }) => {
                 is_logged &= last.is_none();
@@ -189,12 +182,11 @@ async fn read_page(
     replica: &Replica,
     kind: RecordKind,
     after: Option<&[u8]>,
-    clock: &Clock,
 ) -> Result<ScrubbedPage, StoreError> {
     let mut tries = 1;
     loop {
         let after = after.map(Vec::from);
-        let long_ago = clock.long_ago();
+        let long_ago = replica.clock.long_ago();
         let page = replica
             .read(move |contents| ScrubbedPage::read(contents, kind, after.as_deref(), long_ago))
             .await;
@@ -216,8 +208,6 @@ async fn reclaim(replica: &Rc<Replica>, storage_keys: &[Bytes]) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use dkvs_core::causal::record::Body;
     use dkvs_fake_disk::Disk;
     use dkvs_net::Lease;
@@ -245,8 +235,7 @@ mod tests {
             }
             life.all_done(false).await.unwrap();
             let start = Instant::now();
-            pass(&life.replica, ScrubPosition::default(), &Clock::new(Arc::new(|| 1_000), 1_000), 4 << 20)
-                .await;
+            pass(&life.replica, ScrubPosition::default(), 4 << 20).await;
             assert_eq!(start.elapsed().as_secs_f64().round(), 4.0);
         });
     }
@@ -267,9 +256,8 @@ mod tests {
                 let passes = Rc::new(Cell::new(0));
                 for _ in 0..120_u64.div_ceil(seconds) {
                     let life = open(&disk).await;
-                    let clock = Rc::new(Clock::new(Arc::new(|| 1_000), 1_000));
                     let scrub =
-                        run(life.replica.clone(), clock, 100_000, Duration::from_secs(3_600), passes.clone());
+                        run(life.replica.clone(), 100_000, Duration::from_secs(3_600), passes.clone());
                     let _ = tokio::time::timeout(Duration::from_secs(seconds), scrub).await;
                     if is_clean {
                         life.close().await.unwrap();
@@ -293,9 +281,9 @@ mod tests {
                 assert!(crate::replica::tests::flip_record(&disk, &KEY));
                 assert_eq!(life.is_at_hand(&KEY), is_in_memory);
 
-                let (clock, passes) = (Rc::new(Clock::new(Arc::new(|| 1_000), 1_000)), Rc::new(Cell::new(0)));
+                let passes = Rc::new(Cell::new(0));
                 let pause = Duration::from_secs(1);
-                let scrub = run(life.replica.clone(), clock, 1 << 20, pause, passes.clone());
+                let scrub = run(life.replica.clone(), 1 << 20, pause, passes.clone());
                 let scrub = spawn_local(scrub).abort_handle();
                 sleep(pause / 2).await;
                 scrub.abort();

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use dkvs_auth::Keys;
 use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
-use dkvs_replica::{Clock, Replica, ReplicaConfig, SiblingLimits, merkle_rebuild};
-use dkvs_storage::{DiskConfig, DiskStore, Durability, DynStore, Keyspace, Start};
+use dkvs_replica::{Clock, RecordKind, Replica, ReplicaConfig, SiblingLimits, merkle_rebuild};
+use dkvs_storage::{DiskConfig, DiskStore, Durability, DynStore, Start};
 use dkvs_tests::{GOLDEN, eventually};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -38,8 +38,8 @@ async fn open(store: &Arc<DiskStore>, is_original: bool) -> Rc<Replica> {
 }
 
 fn roots(replica: &Replica) -> Option<[EntryHash; 2]> {
-    let root = |keyspace| replica.tree_sum(keyspace, Node::ROOT, &PartitionSet::of(|_| true));
-    Some([root(Keyspace::Records)?, root(Keyspace::Registers)?])
+    let root = |kind| replica.tree_sum(kind, Node::ROOT, &PartitionSet::of(|_| true));
+    Some([root(RecordKind::QuorumKey)?, root(RecordKind::Register)?])
 }
 
 #[tokio::test]

@@ -121,7 +121,7 @@ fn keys_are_let_go_as_their_stories_say() {
 }
 
 fn changed(watches: &mut Watches, key: &[u8]) -> Vec<String> {
-    watches.changed([key]);
+    watches.changed(key);
     Vec::new()
 }
 
@@ -149,7 +149,7 @@ fn all_rounds_together_watch_so_many_keys_and_none_that_was_given() {
     assert!(watch("A", 1, "0", 0), "it is watched already");
     assert!(watch("B", 2, "one more", 3_600), "A has abandoned its round");
     assert_eq!(watches.watched(), 1);
-    watches.changed([&b"one more"[..]]);
+    watches.changed(b"one more");
     assert_eq!(watches.watched(), 0);
 }
 

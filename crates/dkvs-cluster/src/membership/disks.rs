@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use dkvs_core::membership::view::{DiskId, View, Wish};
 use dkvs_core::ring::Ring;
+use dkvs_core::ring::placement;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all_local;
 use dkvs_net::{Addresses, CallOptions};
@@ -97,7 +98,6 @@ impl Membership {
         let ring = Ring::of(&next).map_err(|error| error.to_string())?;
         let peers = &self.owners.peers;
         let addresses = peers.addresses.follow(peers.ring.servers(), ring.servers());
-        let counts = |server: &ServerIndex| ring.layouts().iter().any(|layout| layout.has(*server));
         let ask = |server: ServerIndex| {
             let name = ring.servers()[server].name.clone();
             let addresses = &addresses;
@@ -111,7 +111,7 @@ impl Membership {
             }
         };
         let mut standings = Standings::new();
-        for (name, standing) in join_all_local(ring.servers().indices().filter(counts).map(ask)).await {
+        for (name, standing) in join_all_local(placement::members(&ring).map(ask)).await {
             let disk = disk_of(view, &next, &name, lost.contains(&name), standing.as_ref())?;
             next.disks.insert(name.clone(), disk);
             standings.extend(standing.map(|standing| (name, standing)));

@@ -17,8 +17,7 @@ use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::replica::Ask;
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_replica::membership::Views;
-use dkvs_replica::{TOO_MANY_VERSIONS, WriteOptions};
-use dkvs_storage::Keyspace;
+use dkvs_replica::{RecordKind, TOO_MANY_VERSIONS, WriteOptions};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
@@ -77,7 +76,7 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     let others = placement::partitions_of_others(ring, peers.me);
     let mut next = Some(Bytes::new());
     while let Some(after) = next {
-        let page = until_done(|| replica.keys_in(Keyspace::Records, &others, &after)).await;
+        let page = until_done(|| replica.keys_in(RecordKind::QuorumKey, &others, &after)).await;
         stream::iter(page.keys).for_each_concurrent(KEYS_AT_ONCE, &spread).await;
         next = page.end;
     }

@@ -181,23 +181,19 @@ impl Source for Metrics {
 }
 
 fn disk_metrics(Usage { disk_bytes, reserved_bytes, stalls, stalled_us }: &Usage) -> [Metric; 4] {
-    let read = |number: &AtomicU64| to_f64(number.load(Ordering::Relaxed));
+    let read = |number: &AtomicU64| number.load(Ordering::Relaxed);
     [
-        Metric::new(
-            "disk_bytes",
-            "Bytes of the store's files, garbage included.",
-            Value::Gauge(read(disk_bytes)),
-        ),
-        Metric::new(
+        Metric::gauge("disk_bytes", "Bytes of the store's files, garbage included.", read(disk_bytes)),
+        Metric::gauge(
             "disk_reserved_bytes",
             "Free bytes that are kept for flushes and compactions.",
-            Value::Gauge(read(reserved_bytes)),
+            read(reserved_bytes),
         ),
         Metric::counter("write_stalls", "Commits that were delayed because the disk was behind.", stalls),
         Metric::new(
             "write_stall_seconds",
             "Time for which commits were delayed because the disk was behind.",
-            Value::Counter(read(stalled_us) / 1e6),
+            Value::Counter(to_f64(read(stalled_us)) / US),
         ),
     ]
 }

@@ -89,9 +89,8 @@ impl ServerParts {
         let Self { config, replica, clock, views, scrubs, start, .. } = self;
         let interval = config.repair_interval;
         let pace = config.repair_bytes_per_s_max;
-        let anti_entropy = PerKind::new(|kind| {
-            Rc::new(AntiEntropy::new(kind.keyspace(), &peers.ring, peers.me, interval, pace))
-        });
+        let anti_entropy =
+            PerKind::new(|kind| Rc::new(AntiEntropy::new(kind, &peers.ring, peers.me, interval, pace)));
         replica.enter_view(&views.view());
         let metrics = self.metrics.get_or_init(|| {
             let cluster_clock = self.cluster_clock.clone();
@@ -196,7 +195,7 @@ impl ServerParts {
     /// Starts the tasks that keep this server's disk intact and free of garbage, and the clock by which values
     /// expire.
     fn start_disk_tasks(&self, dispatcher: &Dispatcher, gc_seed: u64, tasks: &mut Tasks) {
-        let Self { config, replica, clock, views, scrubs, .. } = self;
+        let Self { config, replica, views, scrubs, .. } = self;
         let owners = &dispatcher.owners;
         let peers = owners.peers.clone();
         tasks.spawn(dispatcher.metrics.clock.clone().follow(peers.clone(), config.ping_interval));
@@ -207,13 +206,7 @@ impl ServerParts {
         let remove_parts = async move |key: &Bytes| coordinator.remove_expired_parts(key).await;
         let coordinator = dispatcher.coordinator.clone();
         let is_first_owner = move |key: &[u8]| coordinator.is_first_owner(key);
-        tasks.spawn(expiry::run(
-            replica.clone(),
-            clock.clone(),
-            time_elsewhere,
-            remove_parts,
-            is_first_owner,
-        ));
+        tasks.spawn(expiry::run(replica.clone(), time_elsewhere, remove_parts, is_first_owner));
         // Until the view names the disks, an empty disk could approve tombstone GC for a server whose real disk still
         // has old values.
         if !views.view().lacks_disks() {
@@ -232,7 +225,7 @@ impl ServerParts {
         }
         let rate = config.scrub_bytes_per_s;
         let pause = config.scrub_pause;
-        tasks.spawn(scrub::run(replica.clone(), clock.clone(), rate, pause, scrubs.clone()));
+        tasks.spawn(scrub::run(replica.clone(), rate, pause, scrubs.clone()));
     }
 
     /// Starts the tasks for membership, registers, failure detection and hinted handoff.

@@ -103,6 +103,13 @@ impl Sibling {
         self.write.expires.is_some_and(|at| at <= now) || self.is_dropped()
     }
 
+    /// Whether the sibling has a value that has not expired at `now`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_live(&self, now: WallMs) -> bool {
+        self.write.body.value().is_some() && !self.is_expired(now)
+    }
+
     /// Whether this is an expired value whose bytes were dropped.
     #[must_use]
     pub fn is_dropped(&self) -> bool {

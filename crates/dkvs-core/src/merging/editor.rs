@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::merged_value::{Member, MergedValue, is_live, is_seal, last_plain, number};
+use super::merged_value::{Member, MergedValue, is_seal, last_plain, number};
 use crate::causal::hlc::{Hlc, WallMs};
 use crate::causal::part::{CrdtHeader, Element, HeadId, Part, PartBody, Share, united_heads};
 use crate::causal::record::{Body, OpId, Record, Write};
@@ -302,7 +302,7 @@ impl<'a> Editor<'a> {
     fn plain_value(&self) -> Option<Write> {
         let plain = match MergedValue::of(self.record, self.now) {
             Some(merged) => merged.live_base(),
-            None => last_plain(self.record).filter(|plain| is_live(plain, self.now)),
+            None => last_plain(self.record).filter(|plain| plain.is_live(self.now)),
         };
         plain.map(|plain| plain.write.clone())
     }

@@ -183,17 +183,13 @@ impl<'a> MergedValue<'a> {
 
     /// The plain value to which a counter's shares are added.
     pub(super) fn live_base(&self) -> Option<&'a Sibling> {
-        self.base.filter(|base| is_live(base, self.now))
+        self.base.filter(|base| base.is_live(self.now))
     }
 }
 
 /// The plain sibling that was written last, even if it is a deletion or has expired.
 pub(super) fn last_plain(record: &Record) -> Option<&Sibling> {
     record.siblings().iter().max_by_key(|sibling| sibling.recency())
-}
-
-pub(super) fn is_live(sibling: &Sibling, now: WallMs) -> bool {
-    sibling.write.body.value().is_some() && !sibling.is_expired(now)
 }
 
 /// Parses an integer as Redis does: it must fit 64 bits, and be in its shortest form.

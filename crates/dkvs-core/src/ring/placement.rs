@@ -21,6 +21,12 @@ use crate::ring::position::Partition;
 use crate::ring::servers::ServerIndex;
 use crate::ring::{Placed, Ring};
 
+/// The servers of either layout, in ascending order. The ring also lists servers whose disks are lost, which belong to
+/// no layout unless they get a new disk.
+pub fn members(ring: &Ring) -> impl Iterator<Item = ServerIndex> {
+    ring.servers().indices().filter(|&server| ring.layouts().iter().any(|layout| layout.has(server)))
+}
+
 /// The smallest N at which `me` holds the key in each layout; 0 if `me` is an owner anyway. A hint does not record the
 /// N of its put, so the receiver infers it.
 #[must_use]

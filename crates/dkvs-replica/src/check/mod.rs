@@ -36,8 +36,11 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
                 report.found(Finding::Unreadable { keyspace, first, last, reason });
             }
             ScanItem::Entry(storage_key, value) => match keyspace {
-                Keyspace::Records | Keyspace::Registers => {
-                    RecordKind::of(keyspace).schema().check(contents, &storage_key, value, &mut report);
+                Keyspace::Records => {
+                    RecordKind::QuorumKey.schema().check(contents, &storage_key, value, &mut report);
+                }
+                Keyspace::Registers => {
+                    RecordKind::Register.schema().check(contents, &storage_key, value, &mut report);
                 }
                 Keyspace::Hints => check_hint(storage_key, &value, &mut report),
                 Keyspace::Meta => check_repair_list(contents, &storage_key, &mut report),

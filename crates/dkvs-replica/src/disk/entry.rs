@@ -22,9 +22,9 @@ use bytes::Bytes;
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
-use dkvs_core::causal::version::{Actor, Dot};
+use dkvs_core::causal::version::Dot;
 use dkvs_core::merkle::EntryHash;
-use dkvs_proto::record::{self, CRC_LEN, RecordError};
+use dkvs_proto::record::{self, CRC_LEN, DOT_LEN, RecordError};
 
 const LAYOUT_VERSION: u8 = 3;
 const HAS_OWN: u8 = 1;
@@ -35,7 +35,6 @@ const HAS_COPIES: u8 = 32;
 const IS_PLACEHOLDER: u8 = 64;
 const FINGERPRINT_LEN: usize = 16;
 const HEAD_LEN: usize = 2 + FINGERPRINT_LEN;
-const OWN_LEN: usize = 20;
 const COPIES_LEN: usize = 2;
 
 /// A verified, encoded entry. Empty for a key without an entry.
@@ -127,7 +126,7 @@ impl Stored {
             return Entry::default();
         }
         let start = record_start(self.flags());
-        let own = self.0.get(HEAD_LEN..start - CRC_LEN).and_then(read_dot);
+        let own = self.0.get(HEAD_LEN..start - CRC_LEN).and_then(record::first_dot);
         // The checksums were verified on load.
         let record = record::decode_trusted(&self.0.slice(start..)).expect("whole bytes");
         Entry { record, own, is_incomplete: self.is_incomplete(), copies: copies_in(&self.0) }
@@ -202,7 +201,7 @@ impl Stored {
 
 fn record_start(flags: u8) -> usize {
     let len = |flag, len| if flags & flag == 0 { 0 } else { len };
-    HEAD_LEN + len(HAS_OWN, OWN_LEN) + len(HAS_COPIES, COPIES_LEN) + CRC_LEN
+    HEAD_LEN + len(HAS_OWN, DOT_LEN) + len(HAS_COPIES, COPIES_LEN) + CRC_LEN
 }
 
 /// Builds an entry's *outline* from a prefix of its bytes: the same entry and digest, but an empty value. `None` if the
@@ -232,18 +231,9 @@ fn decode(bytes: &Bytes) -> Result<Entry, RecordError> {
     }
     let start = record_start(flags);
     let head = record::checked(bytes.get(..start).ok_or(malformed)?)?;
-    let own = head.get(HEAD_LEN..).and_then(read_dot);
+    let own = head.get(HEAD_LEN..).and_then(record::first_dot);
     let record = record::decode(&bytes.slice(start..))?;
     Ok(Entry { record, own, is_incomplete: flags & IS_INCOMPLETE != 0, copies: copies_in(bytes) })
-}
-
-/// The dot that [`record::write_dot`] wrote; `None` when there is none.
-pub(super) fn read_dot(bytes: &[u8]) -> Option<Dot> {
-    let (incarnation, rest) = bytes.split_first_chunk()?;
-    let (epoch, rest) = rest.split_first_chunk()?;
-    let (counter, _) = rest.split_first_chunk()?;
-    let actor = Actor { incarnation: u64::from_be_bytes(*incarnation), epoch: u32::from_be_bytes(*epoch) };
-    Some(Dot { actor, counter: u64::from_be_bytes(*counter) })
 }
 
 /// A decoded record, for offline tools.
@@ -266,6 +256,7 @@ pub fn decode_entry(storage_key: &Bytes, value: &Bytes) -> Option<StoredRecord> 
 
 #[cfg(test)]
 mod tests {
+    use dkvs_core::causal::version::Actor;
     use dkvs_core::ring::position::Partition;
 
     use super::*;

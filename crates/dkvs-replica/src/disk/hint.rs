@@ -19,15 +19,13 @@ use dkvs_core::causal::version::Dot;
 use dkvs_core::ring::position::{Partition, Position};
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Durability;
-use dkvs_proto::record::{self, CRC_LEN, RecordError};
+use dkvs_proto::record::{self, CRC_LEN, DOT_LEN, RecordError};
 
-use super::entry::read_dot;
 use super::{PARTITION_LEN, partition_at};
 
 const LAYOUT_VERSION: u8 = 3;
 const HAS_OWN: u8 = 1;
 const HEAD_LEN: usize = 3;
-const OWN_LEN: usize = 20;
 const TARGET_LEN: usize = 8;
 
 /// The server that a hint is for.
@@ -81,7 +79,7 @@ pub(crate) fn split_storage_key(storage_key: &Bytes) -> Option<(Target, Bytes)> 
 impl Hint {
     /// The hint as it is on disk.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = Vec::with_capacity(HEAD_LEN + OWN_LEN + CRC_LEN + record::encoded_len(&self.record));
+        let mut bytes = Vec::with_capacity(HEAD_LEN + DOT_LEN + CRC_LEN + record::encoded_len(&self.record));
         let own_flag = if self.own.is_some() { HAS_OWN } else { 0 };
         let durability = match self.durability {
             Durability::Memory => 0,
@@ -104,7 +102,7 @@ impl Hint {
         if version != LAYOUT_VERSION {
             return Err(RecordError::Version(version));
         }
-        let start = HEAD_LEN + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
+        let start = HEAD_LEN + if flags & HAS_OWN == 0 { 0 } else { DOT_LEN } + CRC_LEN;
         let head = record::checked(value.get(..start).ok_or(malformed)?)?;
         let durability = match durability {
             0 => Durability::Memory,
@@ -112,7 +110,7 @@ impl Hint {
             2 => Durability::Fsync,
             _ => return Err(malformed),
         };
-        let own = head.get(HEAD_LEN..).and_then(read_dot);
+        let own = head.get(HEAD_LEN..).and_then(record::first_dot);
         Ok(Self { record: record::decode(&value.slice(start..))?, own, durability })
     }
 }

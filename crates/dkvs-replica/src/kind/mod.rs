@@ -158,20 +158,8 @@ impl RecordKind {
         }
     }
 
-    /// The kind whose entries, hints or index a keyspace holds.
-    pub fn of(keyspace: Keyspace) -> Self {
-        match keyspace {
-            Keyspace::Registers | Keyspace::RegistersDue | Keyspace::Pages => Self::Register,
-            Keyspace::Records
-            | Keyspace::Hints
-            | Keyspace::Tombstones
-            | Keyspace::Expiries
-            | Keyspace::Meta => Self::QuorumKey,
-        }
-    }
-
     /// The keyspace that holds this kind's entries.
-    pub fn keyspace(self) -> Keyspace {
+    pub(crate) fn keyspace(self) -> Keyspace {
         match self {
             Self::QuorumKey => Keyspace::Records,
             Self::Register => Keyspace::Registers,

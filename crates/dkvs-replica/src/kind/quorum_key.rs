@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::causal::record::Sibling;
 use dkvs_core::merging::MergedValue;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::run::RunContent;
@@ -84,11 +83,10 @@ impl Schema for QuorumKeySchema {
             };
         }
         let mut latest_first = record.latest_first(now).into_iter();
-        let is_value = |sibling: &Sibling| !sibling.is_expired(now) && sibling.write.body.value().is_some();
         match latest_first.next() {
-            Some(last) if is_value(last) => ListedAs::Digest(stored.fingerprint()),
+            Some(last) if last.is_live(now) => ListedAs::Digest(stored.fingerprint()),
             // The last write is a deletion or has expired. Only clients that read siblings see the older value.
-            _ if latest_first.any(is_value) => ListedAs::Uncertain,
+            _ if latest_first.any(|sibling| sibling.is_live(now)) => ListedAs::Uncertain,
             _ => ListedAs::Absent,
         }
     }

@@ -66,14 +66,13 @@ impl Replica {
     /// Reads a page of the keys, or the names of registers, in `partitions`. An empty `after` starts at the beginning.
     pub async fn keys_in(
         &self,
-        keyspace: Keyspace,
+        kind: RecordKind,
         partitions: &PartitionSet,
         after: &Bytes,
     ) -> Result<KeyPage, StoreError> {
         let Some(first) = partitions.next_from(partition_at(after)) else { return Ok(KeyPage::default()) };
         let after = start_of(first).max(after.clone());
         let start = after.clone();
-        let kind = RecordKind::of(keyspace);
         let page = self.read(move |contents| kind.outlines(contents, &start, KEYS));
         let page = self.pieces.next(page).await?;
         // The engine does not report where corruption ends, so continue with the next partition.
@@ -93,11 +92,10 @@ impl Replica {
     /// read an entry, the rest of its partition is omitted too.
     pub async fn hashes(
         &self,
-        keyspace: Keyspace,
+        kind: RecordKind,
         after: Bytes,
         until: Partition,
     ) -> Result<HashPage, StoreError> {
-        let kind = RecordKind::of(keyspace);
         self.pieces
             .next(self.read(move |contents| read_hashes(contents, kind, &after, until, HASHES_MAX)))
             .await
@@ -105,8 +103,7 @@ impl Replica {
 
     /// Like [`Replica::hashes`], but reads a longer page within the partition of `after`, and returns only the XOR of
     /// its digests.
-    pub async fn hash_sum(&self, keyspace: Keyspace, after: Bytes) -> Result<HashSum, StoreError> {
-        let kind = RecordKind::of(keyspace);
+    pub async fn hash_sum(&self, kind: RecordKind, after: Bytes) -> Result<HashSum, StoreError> {
         let read = self.read(move |contents| {
             let HashPage { hashes, end } =
                 read_hashes(contents, kind, &after, partition_at(&after), SUMMED_MAX)?;

@@ -215,7 +215,7 @@ impl ReplicaState {
 pub struct Replica {
     store: DynStore,
     config: ReplicaConfig,
-    clock: Rc<Clock>,
+    pub(crate) clock: Rc<Clock>,
     state: RefCell<ReplicaState>,
     observer: RefCell<Option<Weak<dyn CommitObserver>>>,
     in_use: InUse,
@@ -351,8 +351,8 @@ impl Replica {
     }
 
     /// The hash of a node over the partitions that two servers share; `None` when a leaf is not known.
-    pub fn tree_sum(&self, keyspace: Keyspace, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
-        self.state.borrow().of(RecordKind::of(keyspace)).tree.sum(node, shared)
+    pub fn tree_sum(&self, kind: RecordKind, node: Node, shared: &PartitionSet) -> Option<EntryHash> {
+        self.state.borrow().of(kind).tree.sum(node, shared)
     }
 
     /// How many Merkle leaves of the quorum keys await a rebuild.

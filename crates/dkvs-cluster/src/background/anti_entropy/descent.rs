@@ -40,9 +40,9 @@ impl AntiEntropyPass<'_> {
     pub(super) async fn differing(&self, level: u8, nodes: &[Node]) -> Result<Vec<Node>, Halt> {
         let replica = &self.owners.replica;
         let compare = async |nodes: &[Node]| {
-            let ours = nodes.iter().map(|&node| {
-                Some((node.digits(), replica.tree_sum(self.anti_entropy.keyspace, node, &self.pair.shared)?))
-            });
+            let ours = nodes
+                .iter()
+                .map(|&node| Some((node.digits(), replica.tree_sum(self.kind, node, &self.pair.shared)?)));
             let Some(nodes) = ours.collect::<Option<Vec<_>>>() else { return Err(Halt::NotBuilt) };
             let answer = self.ask(Compare::Hashes { level, nodes }).await?;
             let RepairAnswer::Differing(digits) = answer else { return Err(unexpected(&answer)) };
@@ -86,7 +86,7 @@ impl AntiEntropyPass<'_> {
                 return Err(Halt::Over);
             }
             let HashPage { hashes: ours, end } =
-                self.owners.replica.hashes(self.anti_entropy.keyspace, after.clone(), until).await?;
+                self.owners.replica.hashes(self.kind, after.clone(), until).await?;
             let entries = ours.iter().map(|(_, hash)| *hash).collect();
             let compare =
                 Compare::Keys { after: after.clone(), until, last: end.unwrap_or_default(), entries };

@@ -75,8 +75,7 @@ impl AntiEntropyPass<'_> {
         let mut next = Some(start);
         while let Some(after) = next {
             let began = Instant::now();
-            let HashSum { sum, end } =
-                self.owners.replica.hash_sum(self.anti_entropy.keyspace, after.clone()).await?;
+            let HashSum { sum, end } = self.owners.replica.hash_sum(self.kind, after.clone()).await?;
             let last = end.clone().unwrap_or_default();
             let answer = self.ask(Compare::Sum { after: after.clone(), last, sum }).await?;
             let RepairAnswer::Same(is_same) = answer else { return Err(unexpected(&answer)) };
@@ -101,6 +100,6 @@ impl AntiEntropyPass<'_> {
 
     fn leaf(&self, partition: Partition) -> Option<EntryHash> {
         let node = Node::new(LEAF_LEVEL, partition.number())?;
-        self.owners.replica.tree_sum(self.anti_entropy.keyspace, node, &self.pair.shared)
+        self.owners.replica.tree_sum(self.kind, node, &self.pair.shared)
     }
 }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_commands::{Class, Command, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::proposer::Promise;
 use dkvs_net::Reach;
 use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
@@ -105,15 +106,14 @@ impl Registers {
                     Err(Voted::Refused(Refusal::Overloaded))
                 }
                 Phase::Prepare { round, known } => {
-                    let promised = replica.prepare(group, name, *round)?;
-                    let ballot = promised.held.as_ref().map(|held| held.head().ballot);
-                    let state = match promised.held {
+                    let (Promise { ballot, state, floor }, commit) = replica.prepare(group, name, *round)?;
+                    let state = match state {
                         Some(held) if ballot > *known => held.bytes().clone(),
                         // The proposer needs only a state that is newer than the one that it has.
                         Some(_) | None => Bytes::new(),
                     };
                     len.set(len.get() + state.len());
-                    Ok((Voted::Promised { ballot, state, floor: promised.floor }, promised.commit))
+                    Ok((Voted::Promised { ballot, state, floor }, commit))
                 }
                 // This disk is behind with storing pages. Nothing else slows the proposer down, because a majority does
                 // not wait for the slowest disk. Without this refusal, the commits here would grow until the disk is

@@ -368,15 +368,13 @@ impl Registers {
         name: &[u8],
         round: Round,
     ) -> Result<Option<(Promise<Accepted>, OwnVote)>, Failure> {
-        let promised = match self.owners.replica.prepare(group.id, name, round) {
+        let (promise, commit) = match self.owners.replica.prepare(group.id, name, round) {
             Ok(promised) => promised,
             Err(Voted::Refused(Refusal::Damaged)) => return Ok(None),
             Err(voted) => return Err(self.own_failure(group, voted)),
         };
-        let ballot = promised.held.as_ref().map(|held| held.head().ballot);
-        let voted = Voted::Promised { ballot, state: Bytes::new(), floor: promised.floor };
-        let promise = Promise { ballot, state: promised.held, floor: promised.floor };
-        Ok(Some((promise, OwnVote { voted, commit: promised.commit })))
+        let voted = Voted::Promised { ballot: promise.ballot, state: Bytes::new(), floor: promise.floor };
+        Ok(Some((promise, OwnVote { voted, commit })))
     }
 
     fn accept_here(

@@ -21,7 +21,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::register::bundle::is_bundle;
-use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
+use dkvs_core::register::proposer::{Base, Proposer, ProposerStep};
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Proposal, State};
 use dkvs_core::register::{Ballot, Kind, Round, VALUE_LEN_MAX, Value};
 use dkvs_core::ring::groups::{Group, GroupId};
@@ -291,13 +291,13 @@ impl<'a> RunProposer<'a> {
         if registers.check().is_err() || registers.queues.borrow().contains_key(name) {
             return None;
         }
-        let own = replica.prepare(group.id, name, round).inspect_err(|voted| self.hear(group, voted)).ok()?;
-        if own.held.as_ref().is_some_and(|held| held.descriptor().is_some() || held.bytes().len() > SHORT_LEN)
-        {
+        let (own, _) =
+            replica.prepare(group.id, name, round).inspect_err(|voted| self.hear(group, voted)).ok()?;
+        let is_long = |held: &Accepted| held.descriptor().is_some() || held.bytes().len() > SHORT_LEN;
+        if own.state.as_ref().is_some_and(is_long) {
             return None;
         }
-        let ballot = own.held.as_ref().map(|held| held.head().ballot);
-        let own = Promise { ballot, state: own.held, floor: own.floor };
+        let is_absent = own.ballot.is_none();
         let next = |proposer: &mut Proposer<'_, Accepted>| proposer.next(&mut registers.rounds.borrow_mut());
 
         // The other owners have been asked for their promises already, so the proposer must not skip the first phase.
@@ -323,7 +323,7 @@ impl<'a> RunProposer<'a> {
         let ends_expired_value = proposal.is_changed;
         // A background run, which is one with a purpose, skips a register that has no state here. It would otherwise
         // recreate a collected state as a new tombstone.
-        if self.purpose.is_some() && ballot.is_none() || !(self.change)(index, &mut proposal) {
+        if self.purpose.is_some() && is_absent || !(self.change)(index, &mut proposal) {
             return None;
         }
         proposer.applied(true);

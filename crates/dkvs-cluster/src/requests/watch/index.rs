@@ -7,7 +7,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_replica::{CommitObserver, PerKind, RecordKind};
-use dkvs_storage::Keyspace;
 use tokio::sync::Notify;
 
 #[derive(Default)]
@@ -38,7 +37,7 @@ pub(super) struct Marks {
 /// Keeps a key in the index until it is dropped.
 pub(super) struct IndexEntry {
     index: Rc<Index>,
-    keyspace: Keyspace,
+    kind: RecordKind,
     key: Bytes,
     number: u64,
 }
@@ -46,29 +45,25 @@ pub(super) struct IndexEntry {
 impl Index {
     pub(super) fn add(
         self: &Rc<Self>,
-        keyspace: Keyspace,
+        kind: RecordKind,
         key: Bytes,
         marks: Rc<Marks>,
         id: u64,
     ) -> IndexEntry {
         let number = self.entries.replace(self.entries.get() + 1);
         let watcher = Watcher { entry: number, marks, id };
-        self.watchers(keyspace)
+        self.watchers[kind]
             .borrow_mut()
             .entry(key.clone())
             .or_insert_with(|| Vec::with_capacity(1))
             .push(watcher);
-        IndexEntry { index: self.clone(), keyspace, key, number }
-    }
-
-    fn watchers(&self, keyspace: Keyspace) -> &RefCell<Watchers> {
-        &self.watchers[RecordKind::of(keyspace)]
+        IndexEntry { index: self.clone(), kind, key, number }
     }
 }
 
 impl CommitObserver for Index {
-    fn committed(&self, keyspace: Keyspace, key: &[u8]) {
-        if let Some(sessions) = self.watchers(keyspace).borrow().get(key) {
+    fn committed(&self, kind: RecordKind, key: &[u8]) {
+        if let Some(sessions) = self.watchers[kind].borrow().get(key) {
             for watcher in sessions {
                 watcher.marks.mark(watcher.id);
             }
@@ -78,7 +73,7 @@ impl CommitObserver for Index {
 
 impl Drop for IndexEntry {
     fn drop(&mut self) {
-        let mut watchers = self.index.watchers(self.keyspace).borrow_mut();
+        let mut watchers = self.index.watchers[self.kind].borrow_mut();
         let Some(sessions) = watchers.get_mut(&self.key) else { return };
         sessions.remove(sessions.partition_point(|watcher| watcher.entry < self.number));
         if sessions.is_empty() {

@@ -12,8 +12,8 @@ use dkvs_proto::codec::encoded_len;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{PutBody, Token};
 use dkvs_proto::message::watch::{Interest, Notice};
+use dkvs_replica::RecordKind;
 use dkvs_replica::client_view::values;
-use dkvs_storage::Keyspace;
 use tokio::time::Instant;
 
 use crate::requests::key::check_key;
@@ -96,8 +96,8 @@ impl Subject {
         }
     }
 
-    pub(super) fn keyspace(&self) -> Keyspace {
-        if self.command.is_some() { Keyspace::Registers } else { Keyspace::Records }
+    pub(super) fn kind(&self) -> RecordKind {
+        if self.command.is_some() { RecordKind::Register } else { RecordKind::QuorumKey }
     }
 }
 

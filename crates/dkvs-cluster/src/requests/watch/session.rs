@@ -127,7 +127,7 @@ impl Session {
     fn add(&mut self, id: u64, subject: Subject) -> Option<()> {
         self.remove(id);
         let _permits = [self.budgets.keys.try_take(1)?, self.budgets.bytes.try_take(KEY_LEN + subject.len)?];
-        let _entry = self.index.add(subject.keyspace(), subject.key.clone(), self.marks.clone(), id);
+        let _entry = self.index.add(subject.kind(), subject.key.clone(), self.marks.clone(), id);
         self.keys
             .insert(id, Watched { subject: Rc::new(subject), told: None, timer: None, _entry, _permits });
         self.marks.mark(id);

@@ -226,8 +226,7 @@ impl Peers {
 
     /// The other servers, except those declared lost.
     pub(crate) fn others(&self) -> impl Iterator<Item = ServerIndex> {
-        let counts = |server| self.ring.layouts().iter().any(|layout| layout.has(server));
-        self.ring.servers().indices().filter(move |&server| server != self.me && counts(server))
+        placement::members(&self.ring).filter(|&server| server != self.me)
     }
 
     /// Schedules gossip with a peer that is on another ring: one of the two has a stale view.

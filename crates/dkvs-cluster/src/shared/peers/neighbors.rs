@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dkvs_core::membership::neighbors::{are_neighbors, intervals_per_lap};
 use dkvs_core::ring::Ring;
+use dkvs_core::ring::placement;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_replica::RecordKind;
 use tokio::sync::SemaphorePermit;
@@ -22,8 +23,7 @@ pub(crate) const ROUND_ROBIN_PINGS: u32 = 10;
 
 /// The neighbors of a server.
 pub(super) fn of(ring: &Ring, server: ServerIndex) -> BTreeSet<ServerIndex> {
-    let counts = |other: &ServerIndex| ring.layouts().iter().any(|layout| layout.has(*other));
-    let members: Vec<_> = ring.servers().indices().filter(counts).collect();
+    let members: Vec<_> = placement::members(ring).collect();
     let own = members.partition_point(|&member| member < server);
     let positions = (0..members.len()).filter(|&position| are_neighbors(own, position, members.len()));
     positions.map(|position| members[position]).filter(|&member| member != server).collect()

@@ -11,12 +11,14 @@
 
 mod task;
 
-use dkvs_storage::{Durability, Keyspace, StoreError};
+use dkvs_storage::{Durability, StoreError};
+
+use crate::kind::RecordKind;
 
 /// Is notified of each committed change of a record or a register.
 pub trait CommitObserver {
     /// Called with the key, or the register's name. It must not call the replica.
-    fn committed(&self, keyspace: Keyspace, key: &[u8]);
+    fn committed(&self, kind: RecordKind, key: &[u8]);
 }
 
 /// A callback that waits for a commit, usually to send a reply.

@@ -49,7 +49,7 @@ impl Replica {
             let key = &change.storage_key[PARTITION_LEN..];
             log.push(kind, key);
             if let Some(observer) = &observer {
-                observer.committed(kind.keyspace(), key);
+                observer.committed(kind, key);
             }
         }
     }

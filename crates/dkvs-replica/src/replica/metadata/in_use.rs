@@ -74,13 +74,13 @@ impl InUse {
     /// Registers an operation that forwards a record from a message. The record may be older than anything that this
     /// server holds, so this breaks the key's watches.
     pub fn begin_passing_on(&self, key: &Bytes) -> UnderWay {
-        self.watches.borrow_mut().changed(std::iter::once(&key[..]));
+        self.note_change(key);
         self.begin(key)
     }
 
     /// Reports a write to the key's record or hints.
     pub(crate) fn note_change(&self, key: &[u8]) {
-        self.watches.borrow_mut().changed(std::iter::once(key));
+        self.watches.borrow_mut().changed(key);
     }
 
     /// Runs a GC phase for a key; see [`Watches::step`].

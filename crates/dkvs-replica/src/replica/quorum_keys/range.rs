@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::causal::record::{Record, Sibling};
+use dkvs_core::causal::record::Record;
 use dkvs_core::item::{Direction, ItemName, SORT_KEY_LEN_MAX};
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::context::ContextKeys;
@@ -145,9 +145,7 @@ impl RangeReader {
 
     fn copy(&mut self, key: &[u8], fingerprint: EntryHash, record: &Record) -> OwnCopy {
         // A value counts even if a later deletion is its sibling.
-        let is_shown =
-            |sibling: &Sibling| sibling.write.body.value().is_some() && !sibling.is_expired(self.now);
-        let has_value = record.siblings().iter().any(is_shown);
+        let has_value = record.siblings().iter().any(|sibling| sibling.is_live(self.now));
         self.shown += usize::from(has_value);
         if self.with_values && has_value {
             whole_copy(key, fingerprint, record, self.now, &self.contexts)

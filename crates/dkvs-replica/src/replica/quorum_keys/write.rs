@@ -116,11 +116,7 @@ impl Replica {
 
     fn has_live_value(&self, entry: &Entry) -> bool {
         let now = self.clock.now();
-        entry
-            .record
-            .siblings()
-            .iter()
-            .any(|sibling| sibling.write.body != Body::Tombstone && !sibling.is_expired(now))
+        entry.record.siblings().iter().any(|sibling| sibling.is_live(now))
     }
 
     fn made(&self, state: &mut ReplicaState, key: &Bytes, event: Event, options: WriteOptions) -> Made {

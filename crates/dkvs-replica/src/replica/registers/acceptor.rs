@@ -18,6 +18,7 @@
 use bytes::Bytes;
 use dkvs_core::membership::paxos::TooLate;
 use dkvs_core::register::acceptor::{Highest, Promises};
+use dkvs_core::register::proposer::Promise;
 use dkvs_core::register::{Kind, Round};
 use dkvs_core::ring::groups::GroupId;
 use dkvs_net::Lease;
@@ -33,18 +34,6 @@ use crate::replica::free_space::Need;
 use crate::replica::metadata::notes::NOTE_FREE_BYTES_MIN;
 use crate::replica::metadata::totals::Totals;
 use crate::replica::{Replica, ReplicaError, ReplicaState};
-
-/// The result of a successful first phase.
-#[derive(Clone, Debug)]
-pub struct Promised {
-    /// The register's state.
-    pub held: Option<Accepted>,
-    /// The acceptor's *floor*: the latest time of any key that tombstone GC has removed here. Versions of new keys
-    /// begin above it.
-    pub floor: u64,
-    /// The commit that has the promise and the state.
-    pub commit: u64,
-}
 
 impl Registers {
     /// Decodes a cache entry. A corrupt state is refused, unless an operator has since ordered a *recovery*, which
@@ -109,11 +98,16 @@ impl Replica {
         RegisterReport::new(registers.voting, registers.promises.promised(group), accepted.as_ref())
     }
 
-    /// The first phase of Paxos.
+    /// The first phase of Paxos. Returns the promise, and the commit that has it and the state.
     ///
     /// # Errors
     /// The answer of an acceptor that does not promise.
-    pub fn prepare(&self, group: GroupId, name: &[u8], round: Round) -> Result<Promised, Voted> {
+    pub fn prepare(
+        &self,
+        group: GroupId,
+        name: &[u8],
+        round: Round,
+    ) -> Result<(Promise<Accepted>, u64), Voted> {
         self.check_voting().map_err(Voted::Refused)?;
         let state = &mut *self.state.borrow_mut();
         let newest = state.registers.common.cache.newest(name);
@@ -124,7 +118,7 @@ impl Replica {
         let held = held.map_err(Voted::Refused)?;
         let registers = &state.registers;
         let commit = registers.note_commit.max(registers.common.cache.commit_of(name));
-        Ok(Promised { held, floor: registers.promises.highest().floor, commit })
+        Ok((Promise { ballot, state: held, floor: registers.promises.highest().floor }, commit))
     }
 
     /// Promises a round before its proposer has read any register. Returns the commit.

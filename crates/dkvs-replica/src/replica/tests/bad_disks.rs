@@ -121,7 +121,7 @@ impl BadDiskRun {
         let all = PartitionSet::of(|_| true);
         let (seed, sum) = (self.seed, leaves.sum(Node::ROOT, &all));
         assert_eq!(
-            (self.life.totals(), self.life.tree_sum(Keyspace::Records, Node::ROOT, &all)),
+            (self.life.totals(), self.life.tree_sum(RecordKind::QuorumKey, Node::ROOT, &all)),
             (totals, sum),
             "seed {seed}"
         );

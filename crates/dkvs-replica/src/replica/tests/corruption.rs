@@ -43,7 +43,7 @@ async fn tree_sum(life: &Life) -> Option<EntryHash> {
     while life.read_tree_page().await.unwrap() {
         sleep(A_WHILE).await;
     }
-    life.replica.tree_sum(Keyspace::Records, Node::ROOT, &PartitionSet::of(|_| true))
+    life.replica.tree_sum(RecordKind::QuorumKey, Node::ROOT, &PartitionSet::of(|_| true))
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn a_rebuild_passes_an_unreadable_record_in_a_few_reads_and_forgets_it_once_it_i
                 life.read_tree_page().await.unwrap();
             }
             assert_eq!(life.tree_unknown_len(), 0);
-            life.tree_sum(Keyspace::Records, Node::ROOT, &PartitionSet::of(|other| other.number() == 0))
+            life.tree_sum(RecordKind::QuorumKey, Node::ROOT, &PartitionSet::of(|other| other.number() == 0))
         };
         assert_ne!(first_leaf().await, Some(EntryHash::ZERO));
         assert!(life.fetch(&KEY).await.unwrap().is_incomplete());

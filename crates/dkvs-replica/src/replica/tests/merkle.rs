@@ -15,7 +15,7 @@ async fn write(life: &Life, sequence: u64, count: usize) {
 }
 
 fn root(life: &Life) -> Option<EntryHash> {
-    life.tree_sum(Keyspace::Records, Node::ROOT, &PartitionSet::of(|_| true))
+    life.tree_sum(RecordKind::QuorumKey, Node::ROOT, &PartitionSet::of(|_| true))
 }
 
 async fn rebuild(life: &Life) {

@@ -31,7 +31,7 @@ fn a_run_leaves_nothing_in_the_cache_and_is_counted_like_any_write() {
 
         let record = from_elsewhere(9, value("run"));
         let sum = keys.iter().fold(EntryHash::ZERO, |sum, key| sum ^ EntryHash::of(key, &record));
-        assert_eq!(life.tree_sum(Keyspace::Records, Node::ROOT, &PartitionSet::of(|_| true)), Some(sum));
+        assert_eq!(life.tree_sum(RecordKind::QuorumKey, Node::ROOT, &PartitionSet::of(|_| true)), Some(sum));
         assert_eq!(life.shown().await, [value("run")]);
     });
 }
