@@ -335,3 +335,10 @@ pub enum Refusal {
     /// proposer also gives this answer while it lacks the pages of a command, or the cluster's time.
     NoVote,
 }
+
+impl Refusal {
+    /// A [`Self::Invalid`] with the text of `reason`.
+    pub fn invalid(reason: impl ToString) -> Self {
+        Self::Invalid(reason.to_string())
+    }
+}

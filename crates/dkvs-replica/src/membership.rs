@@ -240,8 +240,7 @@ impl Views {
 
     /// Persists and adopts a decided view, if it is newer.
     pub async fn learn(&self, view: View) -> Result<(), ReplicaError> {
-        let too_many = |error: dkvs_core::ring::servers::ServersError| Refusal::Invalid(error.to_string());
-        view.servers().map_err(|error| ReplicaError::Refused(too_many(error)))?;
+        view.servers().map_err(Refusal::invalid)?;
         let commit = {
             let state = &mut *self.state.borrow_mut();
             if view.epoch <= state.view.epoch || view.epoch < state.written.0 {

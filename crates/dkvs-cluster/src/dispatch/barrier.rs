@@ -15,7 +15,7 @@ impl Dispatcher {
     pub(super) fn barrier(&self, Barrier { since, stands_for, .. }: Barrier, reply: ClientReply) {
         let (cursor, changed) = match self.owners.replica.changes_since(since) {
             Ok(changes) => changes,
-            Err(error) => return reply.refuse(error.refusal()),
+            Err(error) => return reply.refuse(error.into()),
         };
         self.metrics.requests.answered_at_once(Operation::Read, stands_for.reads.into());
         self.metrics.requests.answered_at_once(Operation::Check, stands_for.checks.into());

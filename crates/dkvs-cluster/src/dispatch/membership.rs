@@ -10,20 +10,17 @@ use dkvs_net::Responder;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::{ReplicaAnswer, Revoked};
 use dkvs_proto::message::view::ViewReport;
-use dkvs_replica::ReplicaError;
 
 use super::{Dispatcher, answer};
 
 impl Dispatcher {
     pub(super) fn tell_view(self: &Rc<Self>, epoch: u64, name: String, reply: Responder) {
-        self.later(reply, async move |dispatcher| {
-            dispatcher.membership.answer(epoch, &name).await.map_err(ReplicaError::refusal)
-        });
+        self.later(reply, async move |dispatcher| dispatcher.membership.answer(epoch, &name).await);
     }
 
     pub(super) fn join(self: &Rc<Self>, view: Box<ViewReport>, reply: Responder) {
         self.later(reply, async move |dispatcher| {
-            dispatcher.membership.join(&view).await.map_err(ReplicaError::refusal)
+            dispatcher.membership.join(&view).await.map_err(Refusal::from)
         });
     }
 
@@ -33,15 +30,11 @@ impl Dispatcher {
         view: Option<Box<ViewReport>>,
         reply: Responder,
     ) {
-        self.later(reply, async move |dispatcher| {
-            dispatcher.membership.vote(ballot, view.as_deref()).await.map_err(ReplicaError::refusal)
-        });
+        self.later(reply, async move |dispatcher| dispatcher.membership.vote(ballot, view.as_deref()).await);
     }
 
     pub(super) fn exchange_revoked(self: &Rc<Self>, revoked: Revoked, reply: Responder) {
-        self.later(reply, async move |dispatcher| {
-            dispatcher.membership.answer_revoked(revoked).await.map_err(ReplicaError::refusal)
-        });
+        self.later(reply, async move |dispatcher| dispatcher.membership.answer_revoked(revoked).await);
     }
 
     pub(super) fn count_gc_cycle(self: &Rc<Self>, reply: Responder) {
@@ -51,14 +44,14 @@ impl Dispatcher {
             return answer(reply, Err(Refusal::Overloaded));
         }
         self.later(reply, async move |dispatcher| {
-            let (disk, count) = dispatcher.membership.views.count().await.map_err(ReplicaError::refusal)?;
+            let (disk, count) = dispatcher.membership.views.count().await?;
             Ok(ReplicaAnswer::Count { disk, count })
         });
     }
 
     pub(super) fn note_gc_counts(self: &Rc<Self>, counts: Vec<(DiskId, u64)>, reply: Responder) {
         self.later(reply, async move |dispatcher| {
-            dispatcher.membership.views.note_counts(&counts).await.map_err(ReplicaError::refusal)?;
+            dispatcher.membership.views.note_counts(&counts).await?;
             Ok(ReplicaAnswer::Alive)
         });
     }

@@ -315,7 +315,7 @@ impl Dispatcher {
             return Err(Refusal::AnotherServer);
         }
         if from == peers.me || from.as_usize() >= peers.ring.servers().len() {
-            return Err(Refusal::Invalid("the sender is no other server of the ring".into()));
+            return Err(Refusal::invalid("the sender is no other server of the ring"));
         }
         Ok(())
     }

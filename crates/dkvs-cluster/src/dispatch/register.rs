@@ -14,7 +14,7 @@ use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
 use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
-use dkvs_replica::{RecordKind, ReplicaError};
+use dkvs_replica::RecordKind;
 
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
@@ -45,7 +45,7 @@ impl Dispatcher {
             RegisterAsk::Count(count) => {
                 replica.hear_counter(count);
                 self.confirm(reply, async |dispatcher| {
-                    dispatcher.owners.replica.store_counters().await.map_err(ReplicaError::refusal)
+                    dispatcher.owners.replica.store_counters().await.map_err(Refusal::from)
                 });
             }
             RegisterAsk::Compare(compare) => self.later(reply, async move |dispatcher| {
@@ -61,8 +61,8 @@ impl Dispatcher {
                 }
                 dispatcher.owners.replica.check_voting()?;
                 let anti_entropy = &dispatcher.anti_entropy[RecordKind::Register];
-                let answered = anti_entropy.answer(&dispatcher.owners.replica, from, compare).await;
-                answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
+                let answered = anti_entropy.answer(&dispatcher.owners.replica, from, compare).await?;
+                Ok(ReplicaAnswer::Repair(answered))
             }),
             RegisterAsk::Holds { after, until, digests } => self.tell_lacking(after, until, digests, reply),
             RegisterAsk::Copy(states) => self.take_copies(from, states, reply),
@@ -125,7 +125,7 @@ impl Dispatcher {
             let name = read.name.clone();
             let mut pages = registers.read_pages(read).await?;
             if is_limited {
-                pages = owners.replica.keep_own_pages(&name, pages).await.map_err(ReplicaError::refusal)?;
+                pages = owners.replica.keep_own_pages(&name, pages).await?;
             }
             Ok(ClientAnswer::Pages(pages))
         });
@@ -141,8 +141,8 @@ impl Dispatcher {
     pub(super) fn largest_collections(&self, reply: ClientReply) {
         let replica = self.owners.replica.clone();
         self.answer_client(reply, async move {
-            let largest = replica.largest_collections(LARGEST_MAX).await;
-            largest.map(ClientAnswer::LargestCollections).map_err(ReplicaError::refusal)
+            let largest = replica.largest_collections(LARGEST_MAX).await?;
+            Ok(ClientAnswer::LargestCollections(largest))
         });
     }
 

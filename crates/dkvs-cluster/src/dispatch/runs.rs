@@ -30,8 +30,8 @@ impl Dispatcher {
         self.check_ring(ring)?;
         match names {
             RunNames::Keys | RunNames::Items => self.owners.replica.check_up_to_date(),
-            RunNames::Registers(OUTDATED_NAMESPACE) => Err(Refusal::Invalid(
-                "this client is older than 0.6.0: upgrade dkvs-client, or the crate dkvs".into(),
+            RunNames::Registers(OUTDATED_NAMESPACE) => Err(Refusal::invalid(
+                "this client is older than 0.6.0: upgrade dkvs-client, or the crate dkvs",
             )),
             RunNames::Registers(_) => self.owners.replica.check_voting(),
         }
@@ -40,8 +40,8 @@ impl Dispatcher {
     pub(super) fn list(self: &Rc<Self>, list: List, names: RunNames, is_limited: bool, reply: ClientReply) {
         let dispatcher = self.clone();
         self.answer_client(reply, async move {
-            let page = dispatcher.read_page(list, names, Detail::Digests, is_limited).await;
-            page.map(|page| ClientAnswer::List(page.listed)).map_err(ReplicaError::refusal)
+            let page = dispatcher.read_page(list, names, Detail::Digests, is_limited).await?;
+            Ok(ClientAnswer::List(page.listed))
         });
     }
 
@@ -63,7 +63,7 @@ impl Dispatcher {
             };
             // Check the ring again: if it changed during the read, this server may have removed its copies.
             dispatcher.check_listing(ring, names)?;
-            answer.map_err(ReplicaError::refusal)
+            answer.map_err(Refusal::from)
         });
     }
 
@@ -96,7 +96,7 @@ impl Dispatcher {
     pub(super) fn write_run(self: &Rc<Self>, run: WriteRun, lease: Lease, reply: ClientReply) {
         let WriteRun { are_registers, durability, writes, .. } = run;
         if writes.len() > WRITES_MAX {
-            return reply.refuse(Refusal::Invalid("too many writes in one run".into()));
+            return reply.refuse(Refusal::invalid("too many writes in one run"));
         }
         // The request may have been executed before, and its writes must not be applied twice.
         if reply.may_be_repeated() {
@@ -130,8 +130,7 @@ impl Dispatcher {
                 digests.borrow_mut()[index] = replica.newest_digest(&keys[index]);
                 Ok(())
             };
-            let visited = replica.visit_run(RecordKind::QuorumKey, &keys, pacing, &tell).await;
-            visited.map_err(ReplicaError::refusal)?;
+            replica.visit_run(RecordKind::QuorumKey, &keys, pacing, &tell).await?;
             dispatcher.owners.peers.check()?;
             Ok(ReplicaAnswer::Digests(digests.into_inner()))
         });

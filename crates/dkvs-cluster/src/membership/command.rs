@@ -11,7 +11,6 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{AdminAnswer, Change};
 use dkvs_proto::message::replica::Ask;
 use dkvs_proto::message::view::NameReport;
-use dkvs_replica::ReplicaError;
 use tokio::time::Instant;
 
 use super::{ANSWER_MAX, Membership, Undecided};
@@ -37,10 +36,10 @@ impl Membership {
     pub(crate) async fn command(&self, Change { epoch, goal, lost }: Change) -> Result<AdminAnswer, Refusal> {
         let view = self.seen(epoch)?;
         let next = match goal {
-            None => view.aborted().map_err(invalid)?,
+            None => view.aborted().map_err(Refusal::invalid)?,
             Some(goal) => {
-                let goal = Layout::try_from(&goal).map_err(invalid)?;
-                self.changed(&view, goal, names(&lost)?).await.map_err(invalid)?
+                let goal = Layout::try_from(&goal).map_err(Refusal::invalid)?;
+                self.changed(&view, goal, names(&lost)?).await.map_err(Refusal::invalid)?
             }
         };
         self.propose(&view, next).await
@@ -50,9 +49,11 @@ impl Membership {
     pub(crate) async fn recover_registers(&self, epoch: u64) -> Result<AdminAnswer, Refusal> {
         let view = self.seen(epoch)?;
         let Some(next) = view.with_registers_recovered() else {
-            return Err(invalid("the cluster has no registers, or they were recovered 63 times already"));
+            return Err(Refusal::invalid(
+                "the cluster has no registers, or they were recovered 63 times already",
+            ));
         };
-        let (next, _) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(invalid)?;
+        let (next, _) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(Refusal::invalid)?;
         self.propose(&view, next).await
     }
 
@@ -63,11 +64,11 @@ impl Membership {
             return Ok(AdminAnswer::Changed { epoch: view.epoch });
         }
         let Some(next) = view.renumbered(numbering == Numbering::Bundles) else {
-            return Err(invalid(
+            return Err(Refusal::invalid(
                 "upgrade all servers first, and let a membership change end: see `cluster status`",
             ));
         };
-        let (next, _) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(invalid)?;
+        let (next, _) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(Refusal::invalid)?;
         self.propose(&view, next).await
     }
 
@@ -91,14 +92,15 @@ impl Membership {
     pub(crate) async fn recover(&self, epoch: u64, lost: &[NameReport]) -> Result<AdminAnswer, Refusal> {
         let view = self.seen(epoch)?;
         let lost = names(lost)?;
-        let next = view.recovered(&lost, BTreeMap::new()).map_err(invalid)?;
+        let next = view.recovered(&lost, BTreeMap::new()).map_err(Refusal::invalid)?;
         let if_serving = async |name| if self.serves(name).await { Some(name) } else { None };
         if let Some(name) = join_all_local(lost.iter().map(if_serving)).await.into_iter().flatten().next() {
             let reason =
                 format!("{name} still serves, and would go on as a second cluster: stop it, or keep it");
             return Err(Refusal::Invalid(reason));
         }
-        let (next, standings) = self.with_disks(&view, next, &BTreeSet::new()).await.map_err(invalid)?;
+        let (next, standings) =
+            self.with_disks(&view, next, &BTreeSet::new()).await.map_err(Refusal::invalid)?;
         let newest = standings.values().map(|standing| standing.view.epoch).max().unwrap_or(epoch);
         if newest > view.epoch {
             let reason = format!("one of the servers knows epoch {newest} already: try again in a second");
@@ -112,7 +114,7 @@ impl Membership {
             return Err(Refusal::WrongRing { ring: peers.ring.id() });
         }
         let epoch = next.epoch;
-        self.views.learn(next).await.map_err(ReplicaError::refusal)?;
+        self.views.learn(next).await?;
         Ok(AdminAnswer::Changed { epoch })
     }
 
@@ -156,9 +158,5 @@ impl Membership {
 }
 
 fn names(reports: &[NameReport]) -> Result<BTreeSet<ServerName>, Refusal> {
-    reports.iter().map(|NameReport(name)| name.parse::<ServerName>().map_err(invalid)).collect()
-}
-
-fn invalid(reason: impl ToString) -> Refusal {
-    Refusal::Invalid(reason.to_string())
+    reports.iter().map(|NameReport(name)| name.parse::<ServerName>().map_err(Refusal::invalid)).collect()
 }

@@ -161,7 +161,7 @@ impl Membership {
 
     /// Answers a caller, whose `epoch` and `name` are given, with this server's standing. Schedules gossip if the
     /// caller's view is newer, or if the caller is still in epoch 0, as it would be on an empty disk.
-    pub(crate) async fn answer(&self, epoch: u64, name: &str) -> Result<ReplicaAnswer, ReplicaError> {
+    pub(crate) async fn answer(&self, epoch: u64, name: &str) -> Result<ReplicaAnswer, Refusal> {
         let peers = &self.owners.peers;
         let own = self.views.view().epoch;
         if (epoch > own || epoch == 0 && own > 0)
@@ -201,8 +201,7 @@ impl Membership {
     /// Adopts a view that a member has pushed, provided that this server loses no data by it. The answer `Alive` means
     /// that this server now has that epoch or a later one.
     pub(crate) async fn join(&self, view: &ViewReport) -> Result<ReplicaAnswer, ReplicaError> {
-        let invalid = |reason: &str| ReplicaError::Refused(Refusal::Invalid(reason.into()));
-        let view = View::try_from(view).map_err(|reason| invalid(&reason))?;
+        let view = View::try_from(view).map_err(Refusal::invalid)?;
         let disk = self.views.disk().await?;
         let name = &self.views.name;
         let peers = &self.owners.peers;
@@ -224,7 +223,7 @@ impl Membership {
                     replica.lose_vote();
                     self.exclude(Exclusion::OlderCopy);
                 }
-                return Err(invalid("the disk is not empty"));
+                return Err(Refusal::invalid("the disk is not empty").into());
             }
         } else {
             // The view does not name this disk. First, the view must be of this server's cluster: it must have another
@@ -237,7 +236,7 @@ impl Membership {
             let is_out_of_its_ring = peers.over.is_cancelled() && peers.exclusion.get().is_some();
             let is_foreign = view.is_foreign_to(&ours) && !is_out_of_its_ring;
             if !view.lists(name) || !(is_related || is_alone) || is_foreign {
-                return Err(invalid("the view is that of another cluster"));
+                return Err(Refusal::invalid("the view is that of another cluster").into());
             }
             // Second, this server must have nothing to lose: it is empty and in epoch 0, or has already left its ring.
             if !(is_out_of_its_ring || is_empty && ours.epoch == 0) {
@@ -247,11 +246,12 @@ impl Membership {
                 }
                 // Keep the stored view: the other servers may be the ones on the wrong disks.
                 self.exclude(if is_alone { Exclusion::OtherCluster } else { Exclusion::OtherDisk });
-                return Err(invalid("the view names another disk"));
+                return Err(Refusal::invalid("the view names another disk").into());
             }
         }
-        let revoked = revoked.ok_or_else(|| invalid("no member has told which clients are revoked"))?;
-        self.keys.revoke(&revoked).map_err(|error| invalid(&error.to_string()))?;
+        let revoked =
+            revoked.ok_or_else(|| Refusal::invalid("no member has told which clients are revoked"))?;
+        self.keys.revoke(&revoked).map_err(Refusal::invalid)?;
         self.views.learn(view).await?;
         Ok(ReplicaAnswer::Alive)
     }

@@ -62,7 +62,7 @@ use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::view::{Standing, ViewReport, VoteAnswer};
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::Views;
-use dkvs_replica::{PerKind, RecordKind, ReplicaError};
+use dkvs_replica::{PerKind, RecordKind};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
@@ -439,9 +439,8 @@ impl Membership {
         &self,
         ballot: Ballot,
         view: Option<&ViewReport>,
-    ) -> Result<ReplicaAnswer, ReplicaError> {
-        let view = view.map(View::try_from).transpose();
-        let view = view.map_err(|reason| ReplicaError::Refused(Refusal::Invalid(reason)))?;
+    ) -> Result<ReplicaAnswer, Refusal> {
+        let view = view.map(View::try_from).transpose().map_err(Refusal::Invalid)?;
         Ok(ReplicaAnswer::Vote(self.views.vote(&self.owners.peers.ring, ballot, view).await?))
     }
 

@@ -100,7 +100,7 @@ pub(crate) async fn run(current: impl Fn() -> Rc<Membership>, hold: ClientHold, 
 
 impl Membership {
     /// Merges a caller's names, and answers with this server's.
-    pub(crate) async fn answer_revoked(&self, theirs: Revoked) -> Result<ReplicaAnswer, ReplicaError> {
+    pub(crate) async fn answer_revoked(&self, theirs: Revoked) -> Result<ReplicaAnswer, Refusal> {
         self.merge_revoked(theirs);
         Ok(ReplicaAnswer::Revoked(self.own_revoked().await?))
     }
@@ -116,11 +116,11 @@ impl Membership {
     pub(crate) async fn add_revoked(&self, names: Vec<RevokedName>) -> Result<RevokedReport, Refusal> {
         self.owners.peers.check()?;
         if !self.keys.has_secrets() {
-            return Err(Refusal::Invalid("a server without a cluster key revokes no names".into()));
+            return Err(Refusal::invalid("a server without a cluster key revokes no names"));
         }
         let names: Vec<String> = names.into_iter().map(|RevokedName(name)| name).collect();
-        self.keys.revoke(&names).map_err(|error| Refusal::Invalid(error.to_string()))?;
-        self.views.note_revoked(&self.keys.revoked()).await.map_err(ReplicaError::refusal)?;
+        self.keys.revoke(&names).map_err(Refusal::invalid)?;
+        self.views.note_revoked(&self.keys.revoked()).await?;
         self.report_revoked()
     }
 

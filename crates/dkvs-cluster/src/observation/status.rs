@@ -89,12 +89,16 @@ impl Status {
             }
             AdminRequest::Renumber { epoch, numbering: StatedNumbering::Closed } => {
                 if self.config.eviction.check_open(Numbering::Closed).is_err() {
-                    return refused("evict_from names a database from 0 to 15, so these cannot be closed");
+                    return Err(Refusal::invalid(
+                        "evict_from names a database from 0 to 15, so these cannot be closed",
+                    ));
                 }
                 self.membership.renumber(epoch, Numbering::Closed).await?
             }
             AdminRequest::Renumber { .. } | AdminRequest::OldNumbers => {
-                return refused("the old numbering of the databases has ended: upgrade dkvs-client");
+                return Err(Refusal::invalid(
+                    "the old numbering of the databases has ended: upgrade dkvs-client",
+                ));
             }
             AdminRequest::Revoked => AdminAnswer::Revoked(self.membership.report_revoked()?),
             AdminRequest::Revoke(names) => AdminAnswer::Revoked(self.membership.add_revoked(names).await?),
@@ -110,9 +114,7 @@ impl Status {
             }
             // An `Explain` without a key is the request for the server's health.
             AdminRequest::Explain { key, .. } if key.is_empty() => AdminAnswer::Health(self.monitor.check()),
-            AdminRequest::Explain { key, .. } => {
-                AdminAnswer::Key(self.explain(&key).await.map_err(ReplicaError::refusal)?)
-            }
+            AdminRequest::Explain { key, .. } => AdminAnswer::Key(self.explain(&key).await?),
         })
     }
 
@@ -228,7 +230,7 @@ impl Status {
     async fn explain_register(&self, ring: RingId, name: &Bytes) -> Result<RegisterReport, Refusal> {
         let Owners { peers, replica, .. } = &*self.owners;
         peers.check_ring(ring).and_then(|()| check_name(name))?;
-        replica.load_register(name).await.map_err(ReplicaError::refusal)?;
+        replica.load_register(name).await?;
         Ok(replica.explain_register(self.registers.group(name).id, name))
     }
 
@@ -281,8 +283,4 @@ fn hint_report(target: ServerIndex, key: &[u8], hint: Option<&Hint>, bytes: u64)
         vv: record.into_iter().flat_map(|record| record.vv().iter()).collect(),
         siblings: record.into_iter().flat_map(sibling_reports).collect(),
     }
-}
-
-fn refused(reason: &str) -> Result<AdminAnswer, Refusal> {
-    Err(Refusal::Invalid(reason.into()))
 }

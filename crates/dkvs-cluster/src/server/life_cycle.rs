@@ -11,6 +11,7 @@ use dkvs_core::causal::record::Record;
 use dkvs_core::membership::view::View;
 use dkvs_metrics::Level;
 use dkvs_net::{DynSocket, Socket};
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::Voting;
 use dkvs_replica::membership::{Notes, Views};
 use dkvs_replica::{Replica, ReplicaError, WallClock};
@@ -25,8 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::parts::{Background, ServerParts};
 use super::startup::{
-    check_caches, check_protocol, check_registers, first_dispatcher, first_view, invalid, replica_config,
-    ring_of, store_initial_keys,
+    check_caches, check_protocol, check_registers, first_dispatcher, first_view, replica_config, ring_of,
+    store_initial_keys,
 };
 use crate::config::ServerConfig;
 use crate::dispatch::current::CurrentDispatcher;
@@ -90,10 +91,10 @@ impl Server {
         let kept = store.read(Notes::read).await?;
         let name = config.ring.servers()[config.me].name.clone();
         let view = kept.view.clone().unwrap_or_else(|| first_view(&config));
-        view.goal().check_datacenters().map_err(invalid)?;
+        view.goal().check_datacenters().map_err(Refusal::invalid)?;
         check_protocol(&config, &view)?;
         check_caches(&config, &view)?;
-        config.endpoint.keys.revoke(&kept.revoked).map_err(invalid)?;
+        config.endpoint.keys.revoke(&kept.revoked).map_err(Refusal::invalid)?;
 
         let replica_config = replica_config(&config, &view, &initial)?;
         let initial_keys = replica_config.given.len() as u64;

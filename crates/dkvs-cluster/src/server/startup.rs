@@ -24,10 +24,6 @@ use crate::shared::peers::{Peers, Timeline};
 /// How many initial keys from the command line share a commit.
 const INITIAL_KEYS_AT_ONCE: usize = 128;
 
-pub(super) fn invalid(reason: impl ToString) -> ReplicaError {
-    ReplicaError::Refused(Refusal::Invalid(reason.to_string()))
-}
-
 /// The view for a disk that has no stored view. It is derived from the list of servers.
 pub(super) fn first_view(config: &ServerConfig) -> View {
     let listed = config.ring.servers();
@@ -49,7 +45,7 @@ pub(super) fn replica_config(
     initial: &[(Bytes, Bytes)],
 ) -> Result<ReplicaConfig, ReplicaError> {
     let listed = config.ring.servers();
-    let members = view.servers().map_err(invalid)?;
+    let members = view.servers().map_err(Refusal::invalid)?;
     let others = listed.iter().chain(&members).filter(|entry| entry.name != listed[config.me].name);
     Ok(ReplicaConfig {
         change_log_len_max: config.change_log_len_max,
@@ -70,9 +66,9 @@ pub(super) fn replica_config(
 
 /// Refuses to found a cluster with registers that a lone server has decided. A server that stays alone withholds its
 /// vote for a moment, because it may be a member that has forgotten its cluster.
-pub(super) fn check_registers(replica: &Replica, view: &View) -> Result<(), ReplicaError> {
+pub(super) fn check_registers(replica: &Replica, view: &View) -> Result<(), Refusal> {
     if view.lacks_disks() && replica.register_totals() != Totals::default() {
-        return Err(invalid(
+        return Err(Refusal::invalid(
             "this server was alone, and has registers that the other servers of this list would outvote. Start it \
              alone again, and add them with `dkvs-client cluster add`",
         ));
@@ -100,11 +96,11 @@ pub(super) async fn store_initial_keys(
     Ok(())
 }
 
-pub(super) fn check_protocol(config: &ServerConfig, view: &View) -> Result<(), ReplicaError> {
+pub(super) fn check_protocol(config: &ServerConfig, view: &View) -> Result<(), Refusal> {
     let theirs = view.features().protocol();
     let ours = config.protocol;
     if theirs > ours {
-        return Err(invalid(format!(
+        return Err(Refusal::Invalid(format!(
             "the cluster has been upgraded: its servers speak protocol {theirs}, and this release only {ours}. \
              Install the release of the others"
         )));
@@ -113,9 +109,10 @@ pub(super) fn check_protocol(config: &ServerConfig, view: &View) -> Result<(), R
 }
 
 /// Refuses an `evict_from` whose number has meant other keys than it will once the databases are opened.
-pub(super) fn check_caches(config: &ServerConfig, view: &View) -> Result<(), ReplicaError> {
+pub(super) fn check_caches(config: &ServerConfig, view: &View) -> Result<(), Refusal> {
     let numbering = view.features().granted(config.wish()).numbering();
-    config.eviction.check_open(numbering).map_err(|closed| invalid(format!("correct evict_from: {closed}")))
+    let checked = config.eviction.check_open(numbering);
+    checked.map_err(|closed| Refusal::Invalid(format!("correct evict_from: {closed}")))
 }
 
 pub(super) fn ring_of(config: &ServerConfig, view: &View) -> Ring {

@@ -230,7 +230,7 @@ impl Owners {
     ) -> Result<Vec<Dot>, ReplicaError> {
         let record = read_record(record)?;
         self.replica.load(key).await?;
-        self.peers.check().map_err(ReplicaError::Refused)?;
+        self.peers.check()?;
         let options = WriteOptions { copies: self.copies_here(key, options.copies), ..options };
         let merged = self.replica.merge(key, &record, options, &Lease::unlimited())?;
         self.replica.done(merged.commit).await?;
@@ -353,7 +353,7 @@ impl Owners {
         let keys = Vec::from_iter(entries.iter().map(|entry| entry.key.clone()));
         let commit = Cell::new(0);
         let merge = |index: usize| {
-            self.peers.check().map_err(ReplicaError::Refused)?;
+            self.peers.check()?;
             let merged = self.merge_at_hand(from, &entries[index..=index], options, lease)?;
             commit.set(commit.get().max(merged.commit));
             Ok(())
@@ -370,7 +370,7 @@ impl Owners {
         lease: &Lease,
     ) -> Merging {
         let merge_loaded = |entries| {
-            self.peers.check().map_err(ReplicaError::Refused)?;
+            self.peers.check()?;
             self.merge_at_hand(from, entries, options, lease)
         };
         if self.replica.may_merge() && self.replica.load_now(entries.iter().map(|entry| &entry.key)) {
@@ -432,12 +432,12 @@ pub(crate) fn without_digests(entries: Vec<Entry>) -> Vec<DigestedEntry> {
 
 /// The error as clients see it.
 pub(crate) fn to_owner_answer(error: ReplicaError) -> OwnerAnswer {
-    OwnerAnswer::Refused(error.refusal())
+    OwnerAnswer::Refused(error.into())
 }
 
 /// A failure of the store, as other servers see it.
 pub(crate) fn store_refusal(error: StoreError) -> Refusal {
-    ReplicaError::from(error).refusal()
+    ReplicaError::from(error).into()
 }
 
 fn merged(answer: ReplicaAnswer) -> Result<Vec<Dot>, OwnerAnswer> {

@@ -85,9 +85,7 @@ impl Replica {
         }
         self.admit_space(&self.state.borrow(), need.into())?;
         if let Some(error) = self.stalled_by() {
-            return Err(ReplicaError::Refused(Refusal::Storage(format!(
-                "the WAL cannot be flushed: {error}"
-            ))));
+            return Err(Refusal::Storage(format!("the WAL cannot be flushed: {error}")).into());
         }
         let state = self.state.borrow();
         if let Some(error) = state.commits.failure() {

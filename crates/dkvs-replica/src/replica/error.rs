@@ -21,14 +21,19 @@ fn in_words(refusal: &Refusal) -> String {
     if let Refusal::Invalid(reason) = refusal { reason.clone() } else { format!("refused: {refusal:?}") }
 }
 
-impl ReplicaError {
-    /// Converts the error for the wire.
-    #[must_use]
-    pub fn refusal(self) -> Refusal {
-        match self {
-            Self::Refused(refusal) => refusal,
-            Self::Storage(error) => Refusal::Storage(error.to_string()),
-            Self::Damaged => Refusal::Damaged,
+impl From<Refusal> for ReplicaError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// Converts the error for the wire.
+impl From<ReplicaError> for Refusal {
+    fn from(error: ReplicaError) -> Self {
+        match error {
+            ReplicaError::Refused(refusal) => refusal,
+            ReplicaError::Storage(error) => Self::Storage(error.to_string()),
+            ReplicaError::Damaged => Self::Damaged,
         }
     }
 }

@@ -131,7 +131,7 @@ impl AntiEntropyPass<'_> {
             }
             // Without progress, the same page would be compared forever.
             if last <= after {
-                let refusal = Refusal::Invalid("nothing compared".into());
+                let refusal = Refusal::invalid("nothing compared");
                 return Err(Halt::NotAnswered(OwnerAnswer::Refused(refusal)));
             }
             return Ok(Some(last));

@@ -178,7 +178,7 @@ impl AntiEntropyPass<'_> {
                 }
                 Some(answer) => return Ok(answer),
                 None => {
-                    let refusal = Refusal::Invalid("refused to compare".into());
+                    let refusal = Refusal::invalid("refused to compare");
                     return Err(Halt::NotAnswered(OwnerAnswer::Refused(refusal)));
                 }
             }
@@ -204,8 +204,8 @@ fn unexpected(answer: &RepairAnswer) -> Halt {
         RepairAnswer::Differing(_)
         | RepairAnswer::Keys { .. }
         | RepairAnswer::Same(_)
-        | RepairAnswer::Done => Halt::NotAnswered(OwnerAnswer::Refused(Refusal::Invalid(
-            "answered another anti-entropy request".into(),
-        ))),
+        | RepairAnswer::Done => {
+            Halt::NotAnswered(OwnerAnswer::Refused(Refusal::invalid("answered another anti-entropy request")))
+        }
     }
 }

@@ -366,7 +366,7 @@ pub(crate) async fn run_phase(
 ) -> Result<Vec<u32>, ReplicaError> {
     let Owners { peers, replica, .. } = owners;
     let check = || {
-        peers.check().map_err(ReplicaError::Refused)?;
+        peers.check()?;
         if lease.holds() { Ok(()) } else { Err(ReplicaError::Refused(Refusal::Overloaded)) }
     };
     let passed = replica.gc_step(from, cycle, phase, keys, check).await?;

@@ -99,7 +99,7 @@ impl Dispatcher {
                 let merged = done.map(|()| ReplicaAnswer::Merged { missed });
                 answer(reply, merged.map_err(store_refusal));
             }),
-            Err(error) => answer(reply, Err(error.refusal())),
+            Err(error) => answer(reply, Err(error.into())),
         }
     }
 }

@@ -15,12 +15,13 @@ use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::ForgetStep;
 use dkvs_net::{Lease, Responder};
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Get, Token};
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_proto::record;
-use dkvs_replica::{RecordKind, ReplicaError, Stored};
+use dkvs_replica::{RecordKind, Stored};
 
 use super::{Dispatcher, answer};
 use crate::background::tombstone_gc::run_phase;
@@ -50,18 +51,15 @@ impl Dispatcher {
         }
         let dispatcher = self.clone();
         self.spawn(async move {
-            let stored = dispatcher.owners.replica.fetch(&key).await;
-            let stored = stored.and_then(|stored| dispatcher.check_still_on_ring().map(|()| stored));
-            let copy = stored.map(|stored| dispatcher.copy_for(&stored, known));
-            answer(reply, copy.map_err(ReplicaError::refusal));
+            let stored = dispatcher.fetch_on_ring(&key).await;
+            answer(reply, stored.map(|stored| dispatcher.copy_for(&stored, known)));
         });
     }
 
     pub(super) fn fetch_many(self: &Rc<Self>, keys: Vec<Bytes>, reply: Responder) {
         self.later(reply, async move |dispatcher| {
             keys.iter().try_for_each(|key| check_key(key))?;
-            let read = dispatcher.owners.replica.fetch_many(&keys).await;
-            let (entries, keys) = read.map_err(ReplicaError::refusal)?;
+            let (entries, keys) = dispatcher.owners.replica.fetch_many(&keys).await?;
             Ok(ReplicaAnswer::Many { entries, keys: u32::try_from(keys).unwrap_or(u32::MAX) })
         });
     }
@@ -69,7 +67,7 @@ impl Dispatcher {
     pub(super) fn fetch_hints(self: &Rc<Self>, key: Bytes, reply: Responder) {
         self.later(reply, async move |dispatcher| {
             check_key(&key)?;
-            let record = dispatcher.owners.stand_in_record(&key).await.map_err(ReplicaError::refusal)?;
+            let record = dispatcher.owners.stand_in_record(&key).await?;
             dispatcher.owners.peers.check()?;
             let is_empty = record.vv().is_empty();
             Ok(ReplicaAnswer::Record(if is_empty { Bytes::new() } else { record::to_vec(&record).into() }))
@@ -91,8 +89,8 @@ impl Dispatcher {
         self.later(reply, async move |dispatcher| {
             let answered = dispatcher.anti_entropy[RecordKind::QuorumKey]
                 .answer(&dispatcher.owners.replica, from, compare)
-                .await;
-            answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
+                .await?;
+            Ok(ReplicaAnswer::Repair(answered))
         });
     }
 
@@ -108,14 +106,16 @@ impl Dispatcher {
     ) {
         self.later(reply, async move |dispatcher| {
             keys.iter().try_for_each(|asked| check_key(&asked.key))?;
-            let passed = run_phase(&dispatcher.owners, from, cycle, phase, &keys, &lease).await;
-            passed.map(ReplicaAnswer::Reap).map_err(ReplicaError::refusal)
+            let passed = run_phase(&dispatcher.owners, from, cycle, phase, &keys, &lease).await?;
+            Ok(ReplicaAnswer::Reap(passed))
         });
     }
 
-    /// Fails if this server moved to another ring, or stopped serving, while a task was waiting.
-    fn check_still_on_ring(&self) -> Result<(), ReplicaError> {
-        self.owners.peers.check().map_err(ReplicaError::Refused)
+    /// Reads a key. Fails if this server moved to another ring, or stopped serving, while it waited for the disk.
+    async fn fetch_on_ring(&self, key: &Bytes) -> Result<Stored, Refusal> {
+        let stored = self.owners.replica.fetch(key).await?;
+        self.owners.peers.check()?;
+        Ok(stored)
     }
 
     /// Answers a conditional fetch: `Same` if the record's digest is `known`. An *incomplete* record may lack

@@ -10,8 +10,8 @@ use dkvs_proto::limits::LONG_COPY_LEN_MAX;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure, OwnCopy, Read, ReadMany};
 use dkvs_proto::message::range::ReadRange;
+use dkvs_replica::Stored;
 use dkvs_replica::client_view::own_copy;
-use dkvs_replica::{ReplicaError, Stored};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -30,10 +30,9 @@ impl Dispatcher {
         }
         let dispatcher = self.clone();
         self.spawn_unboxed(async move {
-            let stored = dispatcher.owners.replica.fetch(&read.key).await;
-            match stored.and_then(|stored| dispatcher.check_still_on_ring().map(|()| stored)) {
+            match dispatcher.fetch_on_ring(&read.key).await {
                 Ok(stored) => reply.send(dispatcher.copy(&read, &stored)),
-                Err(error) => reply.refuse(error.refusal()),
+                Err(refusal) => reply.refuse(refusal),
             }
         });
     }
@@ -65,7 +64,7 @@ impl Dispatcher {
     pub(in crate::dispatch) fn range(&self, range: ReadRange, reply: ClientReply) {
         let owners = self.owners.clone();
         self.answer_client(reply, async move {
-            let read = owners.replica.range(range).await.map_err(ReplicaError::refusal);
+            let read = owners.replica.range(range).await.map_err(Refusal::from);
             // Check the ring again: if it changed during the read, this server may have removed its copies.
             owners.peers.check().and(read).map(ClientAnswer::Range)
         });

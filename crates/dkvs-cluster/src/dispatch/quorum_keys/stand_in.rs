@@ -8,7 +8,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Entry;
-use dkvs_replica::{ReplicaError, Target, WriteOptions};
+use dkvs_replica::{Target, WriteOptions};
 
 use crate::dispatch::Dispatcher;
 use crate::requests::key::check_key;
@@ -40,11 +40,11 @@ impl Dispatcher {
         options: WriteOptions,
         lease: &Lease,
     ) -> Merging {
-        let target = self.check_stand_in(key, owner).map_err(ReplicaError::Refused)?;
+        let target = self.check_stand_in(key, owner)?;
         let record = self.owners.received(address, record)?;
         let Owners { peers, replica, .. } = &*self.owners;
         replica.load_hints(Some(target), key).await?;
-        self.check_still_on_ring()?;
+        peers.check()?;
         let merged = replica.stand_in(target, key, &record, options, lease)?;
         // Weak, because the replica keeps the closure.
         let peers = Rc::downgrade(peers);
@@ -60,7 +60,7 @@ impl Dispatcher {
         check_key(key)?;
         let peers = &self.owners.peers;
         if owner == peers.me || owner.as_usize() >= peers.ring.servers().len() {
-            return Err(Refusal::Invalid("there is no other server of this number to stand in for".into()));
+            return Err(Refusal::invalid("there is no other server of this number to stand in for"));
         }
         Ok(peers.target(owner))
     }

@@ -261,7 +261,7 @@ impl ActiveGet<'_> {
             ));
         };
         if !merged.fits() {
-            return Err(Failure::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into())));
+            return Err(Failure::Refused(Refusal::invalid(TOO_MANY_VERSIONS)));
         }
         let answered = read.answers().filter(|(_, answer)| matches!(answer, Answer::Ok));
         Ok(QuorumRead {

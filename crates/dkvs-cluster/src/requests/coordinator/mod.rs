@@ -192,7 +192,7 @@ impl Coordinator {
         let number =
             |number: u16| if zero_means_default { unless_default(number) } else { Some(usize::from(number)) };
         let quorums = self.quorums_of(Numbers { n: number(n), r: number(r), w: number(w) }, scoped);
-        let quorums = quorums.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let quorums = quorums.map_err(Refusal::invalid)?;
         *last = Some((asked, quorums.clone()));
         Ok(quorums)
     }

@@ -34,6 +34,7 @@ use super::replicate::Replication;
 use super::timer::Times;
 use super::{Coordinator, SHORT_RECORD_LEN, number, quorum_missed};
 use crate::requests::client_reply::ClientReply;
+use crate::requests::key::check_len;
 use crate::shared::owners::Owners;
 
 /// A put that waits for the end of its tick.
@@ -205,8 +206,7 @@ impl Coordinator {
         let Some(loaded) = times.deadline.run(lease, self.load(&put.key, plan.hint_for)).await else {
             return Err(self.too_late(w, *times));
         };
-        let admitted =
-            loaded.map_err(ReplicaError::refusal).and_then(|()| self.write_locally(request, plan, in_use));
+        let admitted = loaded.map_err(Refusal::from).and_then(|()| self.write_locally(request, plan, in_use));
         admitted.map(Begun::Here).map_err(|refusal| unknown.unwrap_or(Failure::Refused(refusal)))
     }
 
@@ -256,7 +256,7 @@ impl Coordinator {
             None => replica.put(&put.key, write, options, &lease),
             Some(target) => replica.put_in_hint(target, &put.key, write, options, &lease),
         };
-        let Made { event, record, commit } = made.map_err(ReplicaError::refusal)?;
+        let Made { event, record, commit } = made?;
         let siblings_len = record.len().saturating_sub(value_len);
         let written =
             LocalWrite { key: put.key, event: Some(event), record, commit, options, is_blind, in_use };
@@ -305,15 +305,12 @@ impl Coordinator {
                 self.check_value_len(value.len()).map(|()| (Body::Value(value), Cause::Put))
             }
             PutBody::Tombstone => Ok((Body::Tombstone, Cause::Background)),
-            PutBody::Merged(..) => Err(Refusal::Invalid("only an edit writes a collection".into())),
+            PutBody::Merged(..) => Err(Refusal::invalid("only an edit writes a collection")),
         }
     }
 
     pub(super) fn check_value_len(&self, len: usize) -> Result<(), Refusal> {
-        if len <= self.value_len_max {
-            return Ok(());
-        }
-        Err(Refusal::TooLong { what: "value".into(), len: len as u64, len_max: self.value_len_max as u64 })
+        check_len("value", len, self.value_len_max)
     }
 }
 

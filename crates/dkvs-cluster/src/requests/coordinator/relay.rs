@@ -50,7 +50,7 @@ impl Coordinator {
         // Merge locally before passing anything on, because that validates the lease and the records.
         let Merged { missed, commit } = match owners.merge_received(from, &entries, options, &lease).await {
             Ok(merged) => merged,
-            Err(error) => return reply(Err(error.refusal())),
+            Err(error) => return reply(Err(error.into())),
         };
         let relayed = RefCell::new(Relayed { holders: vec![owners.peers.me], missed });
         let forward_share = |(owner, share)| self.forward_share(owner, share, options, &relayed);

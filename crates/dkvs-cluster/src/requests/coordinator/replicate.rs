@@ -469,7 +469,7 @@ impl Coordinator {
             () = self.stopping.cancelled() => {}
         }
         self.load(key, *hint_for).await?;
-        peers.check().map_err(ReplicaError::Refused)?;
+        peers.check()?;
         match hint_for {
             None => replica.supersede(key, first, missed, *options, lease),
             Some(target) => {

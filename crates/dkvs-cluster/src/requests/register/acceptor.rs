@@ -17,7 +17,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Held, Phase, ReadRegisters, Tombstone, Vote, VoteCount, Voted, Voting};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_proto::register::Accepted;
-use dkvs_replica::{Pacing, RecordKind, ReplicaError};
+use dkvs_replica::{Pacing, RecordKind};
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
@@ -66,7 +66,7 @@ impl Registers {
             return answer(Err(refusal));
         }
         if votes.len() > VOTES_MAX {
-            return answer(Err(Refusal::Invalid("too many votes in one message".into())));
+            return answer(Err(Refusal::invalid("too many votes in one message")));
         }
         let registers = self.clone();
         let len = Cell::new(0);
@@ -88,8 +88,7 @@ impl Registers {
         let cast = || {
             let group = self.check().and_then(|()| self.own_group(name)).map_err(Voted::Refused)?.id;
             let accept = |purpose, state: &Bytes, delta| {
-                let malformed =
-                    || Voted::Refused(Refusal::Invalid("the proposed state cannot be read".into()));
+                let malformed = || Voted::Refused(Refusal::invalid("the proposed state cannot be read"));
                 let state = Accepted::read(state.clone()).ok().filter(|state| !state.head().is_damaged);
                 let state = state.ok_or_else(malformed)?;
                 let accepted = replica.accept_with(purpose, group, name, &state, delta);
@@ -159,7 +158,7 @@ impl Registers {
         let command = match self.check().and_then(|()| replica.check_voting()).and(are_numbered).and(command)
         {
             Ok(command) if names.len() <= VOTES_MAX => command,
-            Ok(_) => return answer(Err(Refusal::Invalid("too many registers in one read".into()))),
+            Ok(_) => return answer(Err(Refusal::invalid("too many registers in one read"))),
             Err(refusal) => return answer(Err(refusal)),
         };
         let len_max = match reach {
@@ -231,9 +230,9 @@ impl Registers {
         let erase = |name: &Bytes| {
             replica.check_voting()?;
             if peers.ring.is_changing() || self.group(name).owners.contains(&peers.me) {
-                return Err(Refusal::Invalid("the server may need this register".into()));
+                return Err(Refusal::invalid("the server may need this register"));
             }
-            replica.erase_register(name).map_err(ReplicaError::refusal)
+            replica.erase_register(name).map_err(Refusal::from)
         };
         self.remove_all(names, |index| erase(&names[index])).await
     }
@@ -243,7 +242,7 @@ impl Registers {
         let replica = &self.owners.replica;
         let forget = |Tombstone { name, ballot }: &Tombstone| {
             replica.check_voting()?;
-            replica.forget_register(self.own_group(name)?.id, name, *ballot).map_err(ReplicaError::refusal)
+            replica.forget_register(self.own_group(name)?.id, name, *ballot).map_err(Refusal::from)
         };
         let names = Vec::from_iter(tombstones.iter().map(|tombstone| tombstone.name.clone()));
         self.remove_all(&names, |index| forget(&tombstones[index])).await
@@ -255,16 +254,13 @@ impl Registers {
         names.iter().try_for_each(|name| check_name(name))?;
         let last_commit = Cell::new(0);
         let remove = |index: usize| {
-            let commit = self.check().and_then(|()| remove(index)).map_err(ReplicaError::Refused)?;
+            let commit = self.check().and_then(|()| remove(index))?;
             last_commit.update(|last| commit.max(last));
             Ok(())
         };
         // The server that leads the GC cycle times out soon, so the work must not be throttled for long.
         let pacing = Pacing::KeepUp(Some(Instant::now() + CALL_MAX / 4));
-        replica
-            .visit_run(RecordKind::Register, names, pacing, &remove)
-            .await
-            .map_err(ReplicaError::refusal)?;
+        replica.visit_run(RecordKind::Register, names, pacing, &remove).await?;
         replica.done(last_commit.get()).await.map_err(store_refusal)
     }
 
@@ -282,7 +278,7 @@ impl Registers {
     /// Caches a register. Fails if this server has left the ring by then.
     async fn load_checked(&self, name: &Bytes) -> Answered<()> {
         check_name(name)?;
-        self.owners.replica.load_register(name).await.map_err(ReplicaError::refusal)?;
+        self.owners.replica.load_register(name).await?;
         self.check()
     }
 }

@@ -14,7 +14,6 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Effect, Outcome, Purpose};
 use dkvs_proto::page::{Descriptor, PageIds, total_len};
-use dkvs_replica::ReplicaError;
 use dkvs_replica::registers::PagePermit;
 
 use super::Registers;
@@ -99,13 +98,10 @@ impl Registers {
                     AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, clock, Some(runner))
                 }
             };
-            let (read, permit) = replica
-                .with_pages_and_permit(name, usize::MAX, prepare)
-                .await
-                .map_err(ReplicaError::refusal)?;
+            let (read, permit) = replica.with_pages_and_permit(name, usize::MAX, prepare).await?;
             let made_len = read.result.delta.as_ref().map_or(0, |delta| total_len(&delta.pages));
             let permit = Some(permit).filter(|_| read.is_complete && made_len > PROPOSAL_BYTES_MAX);
-            replica.load_register(name).await.map_err(ReplicaError::refusal)?;
+            replica.load_register(name).await?;
             if !read.is_complete {
                 if root.is_some_and(|root| !replica.has_tree(name, root)) {
                     // A rival proposer replaced the tree while this batch waited for a permit. So the missing pages

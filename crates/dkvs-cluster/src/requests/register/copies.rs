@@ -24,7 +24,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{CopiedState, RegisterAsk, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::register::Accepted;
-use dkvs_replica::{Pacing, RecordKind, ReplicaError, ScannedRegister};
+use dkvs_replica::{Pacing, RecordKind, ScannedRegister};
 use tokio::time::Instant;
 
 use super::{Registers, check_name};
@@ -108,18 +108,14 @@ impl Registers {
         let votes = RefCell::new(vec![Voted::Accepted; states.len()]);
         let take = |index: usize| {
             let CopiedState { name, state } = &states[index];
-            let group = self.check().and_then(|()| self.own_group(name)).map_err(ReplicaError::Refused)?;
-            let malformed =
-                || ReplicaError::Refused(Refusal::Invalid("a copied state cannot be read".into()));
+            let group = self.check().and_then(|()| self.own_group(name))?;
+            let malformed = || Refusal::invalid("a copied state cannot be read");
             let state = Accepted::read(state.clone()).map_err(|_| malformed())?;
             votes.borrow_mut()[index] = replica.take_copy(group.id, name, &state)?;
             Ok(())
         };
-        replica
-            .visit_run(RecordKind::Register, &names, Pacing::Yield, &take)
-            .await
-            .map_err(ReplicaError::refusal)?;
-        replica.all_done(false).await.map_err(ReplicaError::refusal)?;
+        replica.visit_run(RecordKind::Register, &names, Pacing::Yield, &take).await?;
+        replica.all_done(false).await?;
         Ok(ReplicaAnswer::Voted { count: self.vote_count_for(sender), votes: votes.into_inner() })
     }
 }

@@ -92,6 +92,7 @@ use self::votes::{UnsentQuestions, VoteOutbox};
 use crate::config::ServerConfig;
 use crate::membership::Membership;
 use crate::membership::rollback_detection::disk_check::DiskCheck;
+use crate::requests::key::check_len;
 use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::owners::Owners;
 
@@ -176,7 +177,7 @@ impl Registers {
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let peers = &self.owners.peers;
         peers.check()?;
-        let refusal = || Refusal::Invalid("registers need all servers to have met".into());
+        let refusal = || Refusal::invalid("registers need all servers to have met");
         if peers.ring.features().has_met() { Ok(()) } else { Err(refusal()) }
     }
 
@@ -206,7 +207,7 @@ impl Registers {
     fn check_open(&self, name: &[u8]) -> Result<(), Refusal> {
         let numbering = self.owners.peers.ring.features().numbering();
         let checked = name.first().map_or(Ok(()), |db| numbering.check(Keyspace::stored(*db)));
-        checked.map_err(|closed| Refusal::Invalid(closed.to_string()))
+        checked.map_err(Refusal::invalid)
     }
 
     /// The first owner that is able to propose, as far as this server knows.
@@ -232,11 +233,9 @@ impl Registers {
 }
 
 pub(crate) fn check_name(name: &[u8]) -> Result<(), Refusal> {
-    match name.split_first() {
-        Some((_, key)) if key.len() > KEY_LEN_MAX => {
-            Err(Refusal::TooLong { what: "key".into(), len: key.len() as u64, len_max: KEY_LEN_MAX as u64 })
-        }
-        Some((db, _)) if *db < DATABASES || is_bundle(name) => Ok(()),
+    check_len("key", name.len().saturating_sub(1), KEY_LEN_MAX)?;
+    match name.first() {
+        Some(db) if *db < DATABASES || is_bundle(name) => Ok(()),
         Some(_) | None => {
             Err(Refusal::Invalid(format!("registers are in the namespaces 0 to {}", DATABASES - 1)))
         }

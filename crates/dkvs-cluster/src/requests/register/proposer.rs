@@ -281,7 +281,7 @@ impl Registers {
             };
             match replica.check_space_for(purpose) {
                 // A removal may use the last free space, so it is never refused here.
-                Err(error) if purpose != Some(Purpose::Background) => refusal = Some(error.refusal()),
+                Err(error) if purpose != Some(Purpose::Background) => refusal = Some(error.into()),
                 Ok(()) | Err(_) => return Ok(()),
             }
         }
@@ -304,7 +304,7 @@ impl Registers {
     }
 
     async fn load(&self, name: &Bytes) -> Result<(), Failure> {
-        self.owners.replica.load_register(name).await.map_err(|error| Failure::Refused(error.refusal()))?;
+        self.owners.replica.load_register(name).await.map_err(|error| Failure::Refused(error.into()))?;
         self.check().map_err(Failure::Refused)
     }
 

@@ -455,7 +455,6 @@ impl Registers {
 /// Decodes a command that must be of this class.
 pub(crate) fn decode(bytes: &[u8], class: Class) -> Result<Command, Refusal> {
     let fits = |command: &Command| command.class() == class;
-    let unknown =
-        || Refusal::Invalid("the server does not know this command: is it of an older release?".into());
+    let unknown = || Refusal::invalid("the server does not know this command: is it of an older release?");
     Command::decode(bytes).filter(fits).ok_or_else(unknown)
 }

@@ -33,7 +33,7 @@ use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::run::{NewValue, RunOutcome, RunWrite, only_deletes};
 use dkvs_proto::page::Descriptor;
 use dkvs_proto::register::Accepted;
-use dkvs_replica::{Pacing, RecordKind, ReplicaError};
+use dkvs_replica::{Pacing, RecordKind};
 use futures::future::{join, join_all};
 
 use super::backpressure::SHORT_LEN;
@@ -177,8 +177,7 @@ impl Registers {
             last_commit.update(|last| commit.max(last));
             Ok(())
         };
-        let visited = replica.visit_run(RecordKind::Register, &names, Pacing::of(removes), &vote).await;
-        visited.map_err(ReplicaError::refusal)?;
+        replica.visit_run(RecordKind::Register, &names, Pacing::of(removes), &vote).await?;
         replica.done(last_commit.get()).await.map_err(store_refusal)?;
         Ok(ReplicaAnswer::Voted { count: self.vote_count_for(proposer), votes: cast.into_inner() })
     }

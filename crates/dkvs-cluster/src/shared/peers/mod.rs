@@ -382,7 +382,7 @@ fn is_quick(ask: &Ask) -> bool {
 
 /// The error for a reply of the wrong type.
 pub(crate) fn another_question() -> OwnerAnswer {
-    OwnerAnswer::Refused(Refusal::Invalid("answered another question".into()))
+    OwnerAnswer::Refused(Refusal::invalid("answered another question"))
 }
 
 /// Translates a transport error for clients.

@@ -127,5 +127,5 @@ pub fn read_record(bytes: &Bytes) -> Result<Record, ReplicaError> {
         return Ok(Record::new());
     }
     let malformed = |error| Refusal::Invalid(format!("the record in the message cannot be read: {error}"));
-    record::decode(bytes).map_err(|error| ReplicaError::Refused(malformed(error)))
+    Ok(record::decode(bytes).map_err(malformed)?)
 }

@@ -239,7 +239,7 @@ impl Replica {
 }
 
 pub(in crate::replica) fn too_many_versions() -> ReplicaError {
-    ReplicaError::Refused(Refusal::Invalid(TOO_MANY_VERSIONS.into()))
+    ReplicaError::Refused(Refusal::invalid(TOO_MANY_VERSIONS))
 }
 
 pub(in crate::replica) fn refusal(

@@ -54,7 +54,7 @@ impl Replica {
     pub fn check_voting(&self) -> Result<(), Refusal> {
         let state = self.state.borrow();
         match state.commits.failure() {
-            Some(error) => Err(ReplicaError::Storage(error.for_later_writes()).refusal()),
+            Some(error) => Err(ReplicaError::Storage(error.for_later_writes()).into()),
             None if state.registers.voting == Voting::Yes => Ok(()),
             None => Err(Refusal::NoVote),
         }
@@ -158,7 +158,7 @@ impl Replica {
         match self.admit(&Lease::unlimited(), need) {
             Err(ReplicaError::Refused(Refusal::DiskFull { .. }))
                 if self.may_take_last_space(purpose, &before, proposed, delta) => {}
-            admitted => admitted.map_err(|error| Voted::Refused(error.refusal()))?,
+            admitted => admitted.map_err(|error| Voted::Refused(error.into()))?,
         }
         let has_pages = self.has_pages_for(name, proposed, delta);
         let state = &mut *self.state.borrow_mut();
@@ -186,11 +186,11 @@ impl Replica {
     /// # Errors
     /// If this server accepts no copies now.
     pub fn take_copy(&self, group: GroupId, name: &Bytes, decided: &Accepted) -> Result<Voted, ReplicaError> {
-        self.check_voting().map_err(ReplicaError::Refused)?;
+        self.check_voting()?;
         self.admit(&Lease::unlimited(), Need::Repair)?;
         let Head { ballot, is_damaged, .. } = decided.head();
         if is_damaged || decided.descriptor().is_some() {
-            return Ok(Voted::Refused(Refusal::Invalid("this state cannot be copied".into())));
+            return Ok(Voted::Refused(Refusal::invalid("this state cannot be copied")));
         }
         let state = &mut *self.state.borrow_mut();
         let before = state.registers.common.cache.newest(name);

@@ -87,7 +87,9 @@ fn siblings_grow_only_to_what_the_memory_allows_and_can_always_be_resolved() {
             put(sequence, long_value(), VersionVector::new()).await.unwrap();
         }
         let refused: ReplicaError = put(3, value("one more"), VersionVector::new()).await.unwrap_err();
-        let Refusal::TooLong { what, len_max, .. } = refused.refusal() else { panic!("another refusal") };
+        let Refusal::TooLong { what, len_max, .. } = Refusal::from(refused) else {
+            panic!("another refusal")
+        };
         assert!(what.contains("context") && len_max == 2 * LEN as u64, "{what}");
 
         life.has_merged(&from_elsewhere(9, long_value())).await;

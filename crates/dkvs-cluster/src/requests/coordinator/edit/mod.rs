@@ -63,17 +63,17 @@ impl Coordinator {
 
     fn checked_commands(&self, edit: &Edit) -> Result<Vec<Command>, Refusal> {
         if !self.owners.peers.ring.features().has_met() {
-            return Err(Refusal::Invalid("keys that merge need all servers to have met".into()));
+            return Err(Refusal::invalid("keys that merge need all servers to have met"));
         }
         if has_mark(&edit.key) {
-            return Err(Refusal::Invalid(ItemError::Mark.to_string()));
+            return Err(Refusal::invalid(ItemError::Mark));
         }
         if !(1..=COMMANDS_MAX).contains(&edit.commands.len()) {
             return Err(Refusal::Invalid(format!("an edit has 1 to {COMMANDS_MAX} commands")));
         }
         let checked = |encoded: &Bytes| {
-            let command = Command::decode(encoded)
-                .ok_or_else(|| Refusal::Invalid("a command cannot be read".into()))?;
+            let command =
+                Command::decode(encoded).ok_or_else(|| Refusal::invalid("a command cannot be read"))?;
             // A restore carries a whole collection, which many short changes may have grown beyond a lowered
             // `value_len_max`. So a collection is accepted up to the default limit, even if the setting is lower.
             let is_collection = command.stored_value().is_some_and(|value| value.kind != Kind::STRING);

@@ -178,7 +178,7 @@ impl Coordinator {
     async fn load_for(&self, batch: &EditBatch) -> Result<(), Failure> {
         let WaitingEdit { times, ref lease, .. } = *batch.most_patient();
         match times.deadline.run(lease, self.owners.replica.load(&batch.name.key)).await {
-            Some(loaded) => loaded.map_err(|error| Failure::Refused(error.refusal())),
+            Some(loaded) => loaded.map_err(|error| Failure::Refused(error.into())),
             None => Err(self.too_late(batch.name.r, times)),
         }
     }

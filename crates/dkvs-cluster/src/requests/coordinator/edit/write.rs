@@ -15,7 +15,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Failure};
 use dkvs_proto::message::edit::EditDone;
 use dkvs_proto::message::replica::Cause;
-use dkvs_replica::{Edited, ReplicaError, UnderWay, WriteOptions};
+use dkvs_replica::{Edited, UnderWay, WriteOptions};
 
 use super::batch::{EditBatch, PlannedBatch, QueueName, WaitingEdit};
 use super::chores::Chores;
@@ -63,9 +63,7 @@ impl Coordinator {
             (replies, Chores::of(run.editor(), extended_before))
         };
         let edited = peers.check().and_then(|()| {
-            replica
-                .edit_at(self.owners.clock.now(), &key, read, options, run_all)
-                .map_err(ReplicaError::refusal)
+            replica.edit_at(self.owners.clock.now(), &key, read, options, run_all).map_err(Refusal::from)
         });
         let Edited { result: (replies, chores), record, commit } = match edited {
             Ok(edited) => edited,

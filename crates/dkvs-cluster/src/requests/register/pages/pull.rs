@@ -45,7 +45,7 @@ impl Registers {
         let mut commit = 0;
         let mut began = Instant::now();
         while let Some(action) = walk.step() {
-            self.check().map_err(ReplicaError::Refused)?;
+            self.check()?;
             match action {
                 WalkStep::Fetch(mut ids) => {
                     began = Instant::now();

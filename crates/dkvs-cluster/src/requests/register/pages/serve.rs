@@ -103,7 +103,7 @@ impl Registers {
         }
         if request.prefetch.is_empty() && request.ids.len() >= BULK_IDS_MIN {
             let ids = request.ids.into_iter().take(IDS_MAX).collect();
-            return replica.read_page_run(&name, ids, PAGES_LEN_MAX).await.map_err(ReplicaError::refusal);
+            return replica.read_page_run(&name, ids, PAGES_LEN_MAX).await.map_err(Refusal::from);
         }
         if let Some(pages) =
             replica.with_pages_now(&name, 2 * PAGES_LEN_MAX, |source| collect(source, &request))
@@ -114,8 +114,7 @@ impl Registers {
             let request = request.clone();
             move |source: &dyn PageSource| collect(source, &request)
         };
-        let (read, _) =
-            replica.with_pages_and_permit(&name, usize::MAX, prepare).await.map_err(ReplicaError::refusal)?;
+        let (read, _) = replica.with_pages_and_permit(&name, usize::MAX, prepare).await?;
         Ok(read.result)
     }
 
@@ -137,10 +136,10 @@ impl Registers {
                 .await?;
             replica.admit_client()?;
             replica.check_space_for(purpose_of(effect))?;
-            Ok(replica.done(replica.store_pages(&pin, &pages, Cause::Background)?).await?)
+            Ok::<_, ReplicaError>(replica.done(replica.store_pages(&pin, &pages, Cause::Background)?).await?)
         };
         let began = Instant::now();
-        store.await.map_err(ReplicaError::refusal)?;
+        store.await?;
         replica.pieces.give_way(began).await;
         Ok(())
     }

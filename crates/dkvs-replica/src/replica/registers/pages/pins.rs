@@ -171,7 +171,7 @@ impl Replica {
         self.admit(&Lease::unlimited(), cause)?;
         let children = || pages.iter().flat_map(Page::children).map(|child| child.id);
         if !children().all(|child| pin.has(child)) {
-            return Err(ReplicaError::Refused(Refusal::Invalid("a page came before its children".into())));
+            return Err(ReplicaError::Refused(Refusal::invalid("a page came before its children")));
         }
         let mut tops = pin.tops.borrow_mut();
         for child in children() {
