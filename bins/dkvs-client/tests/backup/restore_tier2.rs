@@ -133,7 +133,7 @@ fn a_dry_run_refuses_the_version_that_the_restore_refuses() {
         cluster
             .file("file", &export_of(&[json!({"db": 1, "key": "lock", "value": "me", "version": version})]));
         for option in ["--dry-run", "--yes"] {
-            cluster.run(&format!("restore file {option}")).says(4, reason);
+            cluster.run(&format!("restore file --new-numbers {option}")).says(4, reason);
         }
         cluster.run("keys").is(0, "key000000\n", "");
     }
