@@ -255,9 +255,6 @@ impl Simulation {
             return false;
         }
         self.shared.stopping.store(true, Ordering::Relaxed);
-        let plan = &self.shared.plan;
-        let workers = plan.workers() + plan.register_workers() + plan.readers();
-        let all_finished = |shared: &Shared| shared.finished.load(Ordering::Relaxed) >= workers;
         let asked = self.shared.plan.wait_max(WIND_UP + EXCHANGE * u32::from(self.shared.plan.servers));
         let is_settled = |shared: &Shared| shared.is_settled.load(Ordering::Relaxed);
         if self.shared.plan.members.is_some() && !self.wait("the servers stay", asked, is_settled) {
@@ -270,7 +267,9 @@ impl Simulation {
         }
         // Background work of the last operation ends by its deadline.
         let (asked, timeout) = (WIND_UP, self.shared.plan.timeout);
-        if !self.wait("clients finish", asked, all_finished) || !self.steps(timeout + HINTS_LATE) {
+        if !self.wait("clients finish", asked, Shared::have_workers_finished)
+            || !self.steps(timeout + HINTS_LATE)
+        {
             return false;
         }
         let asked = self.shared.plan.wait_max(WIND_UP);

@@ -233,6 +233,12 @@ impl Shared {
         self.renewals[host].load(Ordering::Relaxed)
     }
 
+    /// Whether all clients of the library have finished.
+    pub(crate) fn have_workers_finished(&self) -> bool {
+        let workers = self.plan.workers() + self.plan.register_workers() + self.plan.readers();
+        self.finished.load(Ordering::Relaxed) >= workers
+    }
+
     /// Whether Redis clients need their front ends no more.
     pub(crate) fn is_redis_done(&self) -> bool {
         let workers = self.plan.redis_workers();

@@ -77,6 +77,15 @@ pub struct Resent {
     pub silent_count: u64,
 }
 
+/// What has become of the only job of a queue, which a client popped in an outage. The client waited for its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OutagePop {
+    /// Whether the client has got the job.
+    pub is_received: bool,
+    /// Whether the queue has the job afterwards.
+    pub is_left: bool,
+}
+
 /// A client that has given up a write at an absent front end, and has then written its key through another one. That
 /// write was acknowledged before the absence ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -69,6 +69,8 @@ pub struct Registers {
     pub redis: Vec<super::redis::Call>,
     /// The result of the stall after the faults, if the run had one.
     pub resent: Option<super::redis::Resent>,
+    /// The result of the outage after the faults, if the run had one.
+    pub outage_pop: Option<super::redis::OutagePop>,
     /// The clients that have outlasted the absence of their front end.
     pub failed_over: Vec<super::redis::FailedOver>,
     /// What the caching client has kept in the end, if its connection has lasted.

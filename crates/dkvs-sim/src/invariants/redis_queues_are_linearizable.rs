@@ -3,7 +3,8 @@
 //! With unique elements, a few rules replace the search for an order (Henzinger et al. 2013, *Aspect-Oriented
 //! Linearizability Proofs*). A pop may have taken an element that nobody gets only if its connection has ended, or
 //! its register has forgotten it. A blocking one may also have put the element back, and two may have swapped theirs.
-//! In a [patient](crate::plan::RedisPlan::is_patient) run, a connection ends only with its front end.
+//! In a [patient](crate::plan::RedisPlan::is_patient) run, a connection ends only with its front end. Some such runs
+//! end with a pop in an outage, which has no excuse.
 //!
 //! Excused: a register of which a majority of the owners has lost votes, from that moment on.
 
@@ -25,6 +26,11 @@ struct Queue<'a> {
 }
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    if let Some(popped) = evidence.history.registers.outage_pop {
+        findings.claim(popped.is_received != popped.is_left, || {
+            format!("the job is lost or doubled: {popped:?}")
+        });
+    }
     for calls in by_key(evidence.history, KeyUse::Queue) {
         let queue = Queue {
             has_blocking_pops: evidence.history.registers.has_blocking_pops,

@@ -3,6 +3,7 @@
 mod bank;
 mod caching;
 mod failover;
+mod outage;
 mod resends;
 mod stream;
 
@@ -105,6 +106,7 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
     if shared.redis_finished.fetch_add(1, Ordering::Relaxed) + 1 == shared.plan.redis_workers() {
         worker.read_all().await;
         worker.resend_in_a_stall().await;
+        worker.pop_in_an_outage().await;
         shared.redis_finished.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())

@@ -5,7 +5,9 @@ mod stream;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_sim::history::redis::Request::{Append, Lock, Pop, Push, Read, Unlock};
-use dkvs_sim::history::redis::{Answer, Call, FailedOver, KeyUse, Outcome, Request, Resent, Token};
+use dkvs_sim::history::redis::{
+    Answer, Call, FailedOver, KeyUse, OutagePop, Outcome, Request, Resent, Token,
+};
 use dkvs_sim::history::registers::Name;
 use dkvs_sim::history::{ClockState, History};
 use dkvs_sim::invariants;
@@ -283,6 +285,17 @@ fn a_resent_write_counts_once_or_twice_and_a_silent_one_always() {
     for (counts, silent_count) in [([2, 3], 3), ([0, 1], 3), ([2, 2], 2)] {
         assert_eq!(broken_by(counts, silent_count), Some("redis_resends_count_at_most_twice"));
     }
+}
+
+#[test]
+fn a_job_popped_in_an_outage_is_either_received_or_left() {
+    let broken_by = |is_received, is_left| {
+        let mut history = History::default();
+        history.registers.outage_pop = Some(OutagePop { is_received, is_left });
+        broken(&history)
+    };
+    assert_eq!([broken_by(true, false), broken_by(false, true)], [None, None]);
+    assert_eq!([broken_by(false, false), broken_by(true, true)], [Some("redis_queues_are_linearizable"); 2]);
 }
 
 #[test]
