@@ -10,7 +10,8 @@
 //!   Erase    all other servers confirm that they hold no copy, in this view: any of them may become an owner again
 //!   Forget   each owner removes the tombstone if it still has that ballot
 //! ```
-//! Nothing is collected while a server is down, or during a membership change.
+//! Nothing is collected during a membership change, while a server is down, or just after its return: it may be
+//! repeating the commit of a pop, whose outcome only the tombstone knows.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -36,6 +37,9 @@ use crate::shared::millis::ms;
 
 /// Time between two sweeps while tombstone GC is off.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
+
+/// The time that a server gets after an outage to repeat its undecided commits, unless no request may take that long.
+const RETURN_GRACE: Duration = Duration::from_secs(10);
 
 const REPAIR_PAUSE: Duration = Duration::from_millis(200);
 
@@ -84,10 +88,16 @@ impl Registers {
                 async |names: Vec<Bytes>| self.repropose_removed(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
             let may_collect = !interval.is_zero() && has_time_slot && !peers.ring.is_changing();
-            if may_collect && peers.others().all(|other| peers.is_up(other)) {
+            if may_collect && self.have_all_been_up() {
                 self.collect_all(now, &mut schedule).await;
             }
         }
+    }
+
+    fn have_all_been_up(&self) -> bool {
+        let peers = &self.owners.peers;
+        let grace = RETURN_GRACE.min(self.config.timeout_max);
+        peers.others().all(|other| peers.is_up(other) && peers.unchanged_for(other) >= grace)
     }
 
     /// Collects the old tombstones whose first owner is this server, if there are enough of them for this *time slot*,
@@ -167,6 +177,7 @@ impl Registers {
         };
         // This server forgets last, so that it still finds the tombstones if the cycle fails.
         !tombstones.is_empty()
+            && self.have_all_been_up()
             && self.ask_others(erase).await
             && self.ask_others(forget).await
             && self.forget(&tombstones).await.is_ok()
