@@ -31,7 +31,8 @@
 //!   may take part in writes, which then replace less than they should. The same holds for a rollback that its
 //!   server has to notice.
 //! - The effect of the first operation is not *at risk* ([`Key::at_risk`]). It is at risk when as many owners
-//!   were damaged since the call as had to hold it. After a repair, all N owners hold it.
+//!   were damaged since the call as had to hold it. After a repair, all N owners hold it. For a get, bits that
+//!   flipped before the call count too, unless the key was repaired since: the owner may have answered from its cache.
 //! - If the first operation is a get, no damage happened during it. An owner might have answered before the
 //!   damage and been counted after it. A write may span a damage, because its coordinator holds it before any
 //!   owner acknowledges, and a coordinator that loses its disk acknowledges nothing more. A coordinator with
@@ -162,6 +163,8 @@ struct Care {
     unsettled: Vec<(Micros, Micros)>,
     /// The same, but only for damage that the owner does not notice.
     unsettled_for_gets: Vec<(Micros, Micros)>,
+    /// Owners with flipped bits, and the times from the flip until the end of the next repair.
+    flipped: Vec<(ServerIndex, (Micros, Micros))>,
 }
 
 /// Whether `first` certainly ended before `second` began.
@@ -372,8 +375,14 @@ impl<'a> Key<'a> {
             return self.sloppy_at_risk_from(op);
         }
         let care = self.care.get(&op.n).filter(|care| !care.damage.is_empty())?;
-        let mut hit = BTreeSet::new();
+        let has_only_cached = |&&(_, (from, to)): &&(ServerIndex, (Micros, Micros))| {
+            op.action == Action::Read && (from..to).contains(&op.called)
+        };
+        let mut hit: BTreeSet<_> = care.flipped.iter().filter(has_only_cached).map(|flip| flip.0).collect();
         let mut copies = op.quorum;
+        if hit.len() >= copies {
+            return Some(op.called);
+        }
         let called_after = |&&(called, _): &&(Micros, Micros)| op.returned.is_some_and(|end| end < called);
         let mut repairs = care.repairs.iter().filter(called_after).peekable();
         for &(at, server) in care.damage.iter().filter(|&&(at, _)| op.called <= at) {
@@ -468,7 +477,7 @@ impl Care {
                 .unwrap_or(Micros::MAX)
         };
         if history.servers_change {
-            return Self { damage, repairs, unsettled: Vec::new(), unsettled_for_gets: Vec::new() };
+            return Self { damage, repairs, ..Self::default() };
         }
         let unsettled = damage.iter().map(|&(at, _)| (at, repaired_after(at))).collect();
         let is_unseen = |damage: &&Damage| match **damage {
@@ -478,7 +487,10 @@ impl Care {
         };
         let unseen = history.damage.iter().filter(is_unseen).filter_map(|damage| damaged(damage, key.name));
         let unsettled_for_gets = unseen.filter(is_owners).map(|(at, _)| (at, repaired_after(at))).collect();
-        Self { damage, repairs, unsettled, unsettled_for_gets }
+        let flips = history.damage.iter().filter(|damage| matches!(damage, Damage::Flipped { .. }));
+        let flips = flips.filter_map(|damage| damaged(damage, key.name)).filter(is_owners);
+        let flipped = flips.map(|(at, server)| (server, (at, repaired_after(at)))).collect();
+        Self { damage, repairs, unsettled, unsettled_for_gets, flipped }
     }
 }
 

@@ -6,7 +6,8 @@
 //!
 //! After damage that the owner does not notice (all but flipped bits), the claim holds again from the first
 //! read with R = N that was called later. It also holds for earlier gets, unless R or more owners were
-//! damaged since their call, or they were under way when the disk was damaged.
+//! damaged since their call, or they were under way when the disk was damaged. An owner whose bits had flipped
+//! before a get counts among those, because it may have answered from its cache.
 //!
 //! Not checked: sloppy gets; gets that overlap; gets whose quorums need not overlap.
 //! `replaced_values_never_return` and `concurrent_writes_are_never_lost` compare the siblings.

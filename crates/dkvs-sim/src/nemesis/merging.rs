@@ -3,7 +3,7 @@
 use rand::RngExt;
 
 use super::{QUIET, process};
-use crate::faults::{ClockFault, Fault, Strike};
+use crate::faults::{ClockFault, Fault, OwnerFault, Strike};
 use crate::plan::{Plan, Theme};
 use crate::seed;
 
@@ -37,6 +37,18 @@ pub(super) fn add_theme(plan: &Plan, strikes: &mut Vec<Strike>) {
                     fault,
                 }));
             }
+        }
+        Theme::StaleOwners => {
+            let client = usize::from(plan.servers);
+            let keys = (0..plan.keys.len()).filter(|&key| plan.keys[key].n_max() >= 3);
+            let faults = keys
+                .take(1)
+                .flat_map(|key| [OwnerFault::Estranged(key, 0, 1), OwnerFault::Shunned(key, 0, client)]);
+            strikes.extend(faults.map(|fault| Strike {
+                at: QUIET,
+                lasts: plan.chaos_max(),
+                fault: Fault::Owners(fault),
+            }));
         }
     }
 }

@@ -35,6 +35,8 @@ pub enum Theme {
     FastClock(usize),
     /// Servers crash again and again, so that numbers get many shares, which have to be folded.
     CrashLoop,
+    /// The first two owners of one key cannot reach each other, and both coordinate edits. So each is often stale.
+    StaleOwners,
 }
 
 /// The use of one key.
@@ -70,6 +72,13 @@ impl MergingPlan {
                     key.kind = Kind::HASH;
                 }
             }
+            Theme::StaleOwners => {
+                // An element that may have expired proves nothing about its removal.
+                plan.expiry = None;
+                merging.eviction.caches.clear();
+                plan.client_hosts = plan.client_hosts.max(2);
+                plan.mix.deletes = plan.mix.deletes.max(0.3);
+            }
         }
         merging
     }
@@ -93,6 +102,6 @@ impl Theme {
     fn of(plan: &Plan) -> Self {
         let random = &mut seed::random(plan.seed, "merging theme", 0);
         let fast_clock = Self::FastClock(random.random_range(0..usize::from(plan.servers)));
-        *pick(&[Self::Mixed, Self::Mixed, fast_clock, Self::CrashLoop], random)
+        *pick(&[Self::Mixed, Self::StaleOwners, fast_clock, Self::CrashLoop], random)
     }
 }

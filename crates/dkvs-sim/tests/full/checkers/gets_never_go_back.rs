@@ -77,3 +77,12 @@ fn damage_excuses_until_the_repair_and_for_what_was_only_there() {
         .get("", "")
         .keeps("nothing_unwritten_appears");
 }
+
+#[test]
+fn flipped_bits_before_a_get_excuse_it_only_if_that_owner_had_the_only_copy() {
+    let flipped = |title| Story::of(title).put(1).dot("A1").pending().flip('A', "k");
+    let forgotten = |story: Story| story.get("", "").quorum(3);
+    forgotten(flipped("from its cache").get("1", "A1").quorum(1)).keeps("nothing_unwritten_appears");
+    forgotten(flipped("from two owners").get("1", "A1")).breaks(CLAIM);
+    forgotten(flipped("after the repair").repaired().get("1", "A1").quorum(1)).breaks(CLAIM);
+}
