@@ -169,7 +169,7 @@ impl Leaves {
     #[must_use]
     pub fn empty() -> Self {
         Self {
-            sums: vec![EntryHash::ZERO; PARTITIONS].into_boxed_slice(),
+            sums: [EntryHash::ZERO].repeat(PARTITIONS).into_boxed_slice(),
             not_zero: PartitionSet::empty(),
             unknown: PartitionSet::empty(),
             unknown_len: 0,
@@ -256,12 +256,9 @@ impl Leaves {
         Some(sum)
     }
 
-    /// The non-zero leaves, for persisting; `None` if any leaf is unknown.
-    #[must_use]
-    pub fn known(&self) -> Option<Vec<(Partition, EntryHash)>> {
-        let leaf = |partition| self.get(partition).map(|sum| (partition, sum));
-        let leaves = Partition::all().map(leaf).collect::<Option<Vec<_>>>()?;
-        Some(leaves.into_iter().filter(|(_, sum)| *sum != EntryHash::ZERO).collect())
+    /// The leaves that are known and not zero, in order.
+    pub fn non_zero(&self) -> impl Iterator<Item = (Partition, EntryHash)> {
+        self.not_zero.iter().map(|partition| (partition, self.sums[usize::from(partition.number())]))
     }
 }
 
@@ -316,9 +313,10 @@ mod tests {
         leaves.add(b, hash(4));
         assert_eq!(leaves.sum(Node::ROOT, &all), None);
         assert_eq!(leaves.sum(Node::ROOT, &some), Some(hash(1) ^ hash(3)));
-        assert_eq!((leaves.next_unknown(a), leaves.next_unknown(c), leaves.known()), (Some(b), None, None));
+        assert_eq!((leaves.next_unknown(a), leaves.next_unknown(c)), (Some(b), None));
+        assert_eq!(Vec::from_iter(leaves.non_zero()), [(a, hash(1)), (c, hash(3))]);
         leaves.set(b, Some(hash(5)));
-        assert_eq!(leaves.known(), Some(vec![(a, hash(1)), (b, hash(5)), (c, hash(3))]));
+        assert_eq!(Vec::from_iter(leaves.non_zero()), [(a, hash(1)), (b, hash(5)), (c, hash(3))]);
     }
 
     #[test]

@@ -91,6 +91,12 @@ impl PartitionSet {
         first_bit(&(from.number()..=u16::MAX), |index| self.word(index))
     }
 
+    /// The partitions in the set, in order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = Partition> {
+        let after = |last: &Partition| self.next_from(Partition::new(last.number().checked_add(1)?));
+        std::iter::successors(self.next_from(Partition::new(0)), after)
+    }
+
     /// The first partition of `range` that is not in the set.
     pub(super) fn first_missing(&self, range: &RangeInclusive<u16>) -> Option<Partition> {
         first_bit(range, |index| !self.word(index))

@@ -346,7 +346,12 @@ mod tests {
         for (storage_key, bytes) in store {
             leaves.add(partition_at(storage_key), Stored::read(bytes.clone()).unwrap().fingerprint());
         }
-        leaves.known().unwrap()
+        known(&leaves).unwrap()
+    }
+
+    /// The non-zero leaves, if all leaves are known.
+    fn known(leaves: &Leaves) -> Option<Vec<(Partition, EntryHash)>> {
+        (leaves.unknown_len() == 0).then(|| leaves.non_zero().collect())
     }
 
     #[test]
@@ -372,7 +377,7 @@ mod tests {
             pages += 1;
         }
         assert!(pages > 5, "{pages}");
-        assert_eq!(tree.leaves.known(), Some(truth(&store)));
+        assert_eq!(known(&tree.leaves), Some(truth(&store)));
 
         // Replacing an unknown entry invalidates its leaf, even during a page read.
         let storage_key = storage_key_of(b"key 77");
@@ -387,7 +392,7 @@ mod tests {
         while let Some(after) = tree.begin_page() {
             tree.end_page(Some(&page(&store, &after)));
         }
-        assert_eq!(tree.leaves.known(), Some(truth(&store)));
+        assert_eq!(known(&tree.leaves), Some(truth(&store)));
     }
 
     #[test]
@@ -405,7 +410,7 @@ mod tests {
             }
             tree.end_page(Some(&page));
         }
-        let read = tree.leaves.known().unwrap();
+        let read = known(&tree.leaves).unwrap();
         let wrong: Vec<Partition> =
             read.into_iter().filter(|leaf| !truth.contains(leaf)).map(|(at, _)| at).collect();
         // The partition before the corruption is affected too: its end was not seen.

@@ -191,10 +191,10 @@ fn encode(leaves: &Leaves, end: Option<Partition>) -> Vec<u8> {
         None => vec![LAYOUT_VERSION],
         Some(end) => [&[PARTIAL_LAYOUT_VERSION][..], &end.number().to_be_bytes()].concat(),
     };
-    for partition in (0..=u16::MAX).map(Partition::new).take_while(|&partition| Some(partition) != end) {
-        if let Some(sum) = leaves.get(partition).filter(|sum| *sum != EntryHash::ZERO) {
-            push_leaf(&mut bytes, partition, sum);
-        }
+    for (partition, sum) in
+        leaves.non_zero().take_while(|&(partition, _)| end.is_none_or(|end| partition < end))
+    {
+        push_leaf(&mut bytes, partition, sum);
     }
     record::seal(&mut bytes, 0);
     bytes
