@@ -82,7 +82,8 @@ pub(crate) async fn start(
     let mut rows = Vec::new();
     let data = open_all(&servers, settings, directory).await?;
     signals.begin_serving()?;
-    for (index, ((port, data), entry)) in ports.into_iter().zip(data).zip(&servers).enumerate() {
+    let mut waiting = ports.into_iter().zip(data).zip(&servers).enumerate();
+    while let Some((index, ((port, data), entry))) = waiting.next() {
         let start = data.start();
         let data_dir = data.path().map(Path::to_path_buf);
         let is_new = first.servers().position(&entry.name).is_none();
@@ -107,7 +108,13 @@ pub(crate) async fn start(
             config.refused_commands = Arc::new(Vec::new);
             config.front_end = None;
         }
-        let server = Running::start(port, data, Vec::new(), config).await?;
+        let started = Running::start(port, data, Vec::new(), config).await;
+        if started.is_err() {
+            for (_, ((_, data), _)) in waiting.by_ref() {
+                data.close().await?;
+            }
+        }
+        let server = started?;
         rows.push(Row {
             name: entry.name.clone(),
             listen: server.local_addr(),

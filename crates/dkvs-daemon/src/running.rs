@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
@@ -28,7 +29,7 @@ use crate::signals::{Asked, Signals};
 pub(crate) enum Data {
     Disk {
         dir: DataDir,
-        store: DiskStore,
+        store: Arc<DiskStore>,
         start: Start,
     },
     /// In memory, lost when the process ends.
@@ -64,13 +65,13 @@ impl Data {
                 "recovered after a crash, or after a copy of the data; no action needed"
             ),
         }
-        Ok(Self::Disk { dir, store, start })
+        Ok(Self::Disk { dir, store: Arc::new(store), start })
     }
 
     /// The membership view in the store, if it holds one.
     pub(crate) async fn view(&self) -> anyhow::Result<Option<View>> {
         let Self::Disk { dir, store, .. } = self else { return Ok(None) };
-        let view = dkvs_cluster::view_in(store).await;
+        let view = dkvs_cluster::view_in(&**store).await;
         view.map_err(|error| {
             anyhow!("cannot start on {}: {error}{}", dir.path().display(), store_advice(&error))
         })
@@ -136,16 +137,17 @@ impl Running {
             };
             anyhow!("cannot start on {}: {error}{advice}", config.data_dir)
         };
-        let (dir, store, start) = match data {
-            Data::Disk { dir, store, start } => (Some(dir), DynStore::from(store), start),
-            Data::Memory => (None, DynStore::from(MemoryStore::new()), Start::New),
+        let start = data.start();
+        let (dir, store) = match &data {
+            Data::Disk { dir, store, .. } => (Some(dir), DynStore::from(Arc::clone(store))),
+            Data::Memory => (None, DynStore::from(MemoryStore::new())),
         };
         // `mark_running` records that this directory is the original, and not a copy that may lack Paxos votes. A copy
         // gets that mark only after the server has stored that it started from a copy, so a crash in between cannot
         // hide it.
         let is_copy = start == Start::Unclean && !config.is_original;
         let mark_running = || {
-            if let Some(Err(error)) = dir.as_ref().map(DataDir::mark_running) {
+            if let Some(Err(error)) = dir.map(DataDir::mark_running) {
                 tracing::warn!(%error, "after a crash this server will not vote on registers until all others answer");
             }
         };
@@ -153,10 +155,15 @@ impl Running {
             mark_running();
         }
         let started = Hosted::start(|| port.open(), store, start, initial, config.clone()).await;
+        if let Err(error @ HostError::Replica(ReplicaError::Refused(_))) = started {
+            data.close().await?;
+            return Err(failed(error));
+        }
         let server = started.map_err(failed)?;
         if is_copy {
             mark_running();
         }
+        let dir = if let Data::Disk { dir, .. } = data { Some(dir) } else { None };
         Ok(Self { server, dir, addresses: config.addresses })
     }
 

@@ -1,6 +1,8 @@
 //! A local cluster in the hands of a newcomer: start, write, stop, and start again.
 
-use crate::helpers::server::up;
+use dkvs_storage::DataDir;
+
+use crate::helpers::server::{refused, up};
 use crate::local_cluster::helpers::{client, restart};
 
 #[tokio::test]
@@ -42,4 +44,29 @@ async fn what_was_acknowledged_outlives_a_clean_stop_and_a_kill() {
     let tells_what_is_there =
         |line: &&str| ["WARN", "incarnation=", "keys=", "bytes="].iter().all(|part| line.contains(part));
     assert_eq!(ended.stderr.lines().filter(tells_what_is_there).count(), 3, "{ended:?}");
+}
+
+#[test]
+fn a_refused_start_is_no_crash() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = up(directory.path(), &["--base-port", "0"]);
+    let base_port = first.base_port();
+    first.kill();
+    // Servers with data of an old release refuse a low database as a cache.
+    for port in base_port..base_port + 3 {
+        let path = directory.path().join(format!("dkvs-data/local/127.0.0.1-{port}"));
+        std::fs::remove_dir_all(&path).unwrap();
+        let (data, _) = DataDir::open(&path, &format!("127.0.0.1 {port}")).unwrap();
+        data.mark_old_numbers().unwrap();
+        data.mark_clean().unwrap();
+    }
+    let line = format!("--base-port {base_port} --evict-from 1 --evict-above-bytes 1048576");
+    let arguments = Vec::from_iter(line.split(' '));
+    // A socket of another test may have borrowed one of the ports for a moment.
+    let mut errors = (0..20).map(|_| refused(directory.path(), &arguments).1);
+    let error = errors.find(|error| !error.contains("is in use")).unwrap();
+    assert!(error.contains("correct evict_from"), "{error}");
+
+    let next = restart(directory.path(), base_port);
+    assert!(!next.banner.contains("not stopped cleanly"), "{}", next.banner);
 }

@@ -67,7 +67,8 @@ impl Server {
     /// The configured ring applies until all its servers have met. From then on the stored view applies.
     ///
     /// # Errors
-    /// When the store cannot be read or written, or its view is invalid or needs a newer protocol.
+    /// When the store cannot be read or written, or its view is invalid or needs a newer protocol. After
+    /// [`ReplicaError::Refused`], a store that was clean may be closed and marked clean again.
     pub fn start(
         socket: impl Socket,
         store: impl Into<DynStore>,
@@ -100,9 +101,15 @@ impl Server {
         let initial_keys = replica_config.given.len() as u64;
         let identity_random = StdRng::seed_from_u64(random.next_u64());
         let replica = Replica::open(store, start, replica_config, clock.clone(), identity_random).await?;
-        check_registers(&replica, &view)?;
         let group_commit = spawn_local(replica.clone().commit_changes().boxed_local()).abort_handle();
-        store_initial_keys(&replica, initial).await?;
+        let prepared = match check_registers(&replica, &view) {
+            Ok(()) => store_initial_keys(&replica, initial).await,
+            Err(refusal) => Err(refusal.into()),
+        };
+        if let Err(ReplicaError::Refused(_)) = &prepared {
+            replica.close().await?;
+        }
+        prepared?;
 
         let net_seed = random.next_u64();
         let ring = ring_of(&config, &view);
