@@ -1,5 +1,6 @@
 //! Lua's numbers as C converts and prints them.
 
+use dkvs_commands::double_text;
 use mlua::Value;
 
 /// The meter's charge for printing a number.
@@ -39,24 +40,12 @@ pub(crate) fn single(number: f64) -> f32 {
     number as f32
 }
 
-/// A number as an argument of a command: the shortest text that reads back the same.
+/// A number as an argument of a command. Redis 7.2 prints it like a score, except for the signs of zero and NaN.
 pub(crate) fn argument_text(number: f64) -> String {
     if let Some(integer) = whole(number).filter(|integer| integer.unsigned_abs() <= 1 << 62) {
         return itoa::Buffer::new().format(integer).to_owned();
     }
-    if !number.is_finite() {
-        return non_finite_text(number).to_owned();
-    }
-    let scientific = format!("{number:e}");
-    let (mantissa, exponent) = split(&scientific);
-    let digits = mantissa.bytes().map(|byte| i32::from(byte.is_ascii_digit())).sum::<i32>();
-    let last_digit_exponent = exponent + 1 - digits;
-    let is_plain = match last_digit_exponent {
-        -6..=7 => true,
-        ..-6 => exponent.abs() < 4,
-        8.. => false,
-    };
-    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
+    if number.is_finite() { double_text(number) } else { non_finite_text(number).to_owned() }
 }
 
 /// C's `%.*g`, for a precision of at least 1.
