@@ -75,6 +75,8 @@ fn no_restore_closes_a_database_that_evict_from_names() {
         config.eviction = Eviction { caches: vec![Cache::Database(1)], bytes_max: 1 };
     });
     cluster.file("old", &old_backup("quorum", 1));
+    let plan = cluster.run("restore --dry-run old");
+    assert!(plan.text().contains("The servers refuse that if evict_from names one of them"), "{plan:?}");
     cluster.run("restore --yes old").says(4, "evict_from names a database from 0 to 15");
     cluster.check_redis(&[("SELECT 1; GET k", "nil"), ("SELECT 101; GET k", "nil")]);
 }
@@ -103,6 +105,18 @@ fn a_closed_cluster_refuses_the_keys_of_the_low_numbers_and_restores_its_own_bac
     cluster.run_all(&["restore --yes own"]);
     cluster.check_redis(&[("SELECT 101; GET k", "mine")]);
     assert_eq!(numbering_of(&cluster), "closed");
+}
+
+#[test]
+fn a_closed_cluster_refuses_only_the_selected_keys_of_the_low_numbers() {
+    let open = lone_server();
+    open.redis(&["SELECT 1", "SET low one", "SELECT 17", "SET high one"]);
+    let cluster = closed_server();
+    cluster.file("new", &open.run("backup -").stdout);
+    cluster.run("restore --yes --key low --key high new").says(4, "database 1, which is closed");
+    cluster.check_redis(&[("SELECT 17; GET high", "nil")]);
+    cluster.run_all(&["restore --yes --key high new"]);
+    cluster.check_redis(&[("SELECT 17; GET high", "one")]);
 }
 
 #[test]

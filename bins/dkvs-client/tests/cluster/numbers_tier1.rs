@@ -53,6 +53,7 @@ fn renumber_opens_the_closed_databases_only_once_and_with_yes() {
     for command in ["keys --db 1", "explain --db 1 lock", "largest --db 1"] {
         cluster.run(command).is_usage_error("Its keys are in database 101");
     }
+    cluster.run("largest --db 101").is_usage_error("as 16 to 31 are");
 
     cluster.run("cluster renumber --dry-run").says(0, "open as empty bundles");
     cluster.run("cluster renumber").says(4, "add --yes");

@@ -45,3 +45,24 @@ fn strings_and_collections_are_checked_and_imported_from_a_redis_front_end() {
         .says(0, "left out 1 keys, which have the type set");
     old.run("get color").is(0, "OK green\n", "");
 }
+
+#[test]
+fn a_collection_that_merges_is_left_out_if_the_front_end_refuses_to_read_it() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
+    let front_end = runtime.block_on(RedisFrontEnd::open(&source));
+    runtime.block_on(async {
+        // A command in a bundle waits until the cluster has more than plain quorum keys.
+        front_end.connect_as_user().await.check(&[("EXISTS nothing", "0")]).await;
+        let library = source.client().await;
+        library.put("color", "green").await.expect("a put");
+        library.merging("visits").add(7).await.expect("a counter");
+        library.merging("cart").add_members(["tea"]).await.expect("a set");
+    });
+    let import = format!("import redis://{}/100 --db 1", front_end.address());
+
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.run(&import).says(4, "add --allow-loss");
+    cluster.run(&format!("{import} --allow-loss")).says(0, "redis_merge_keys of the source): cart");
+    cluster.check_redis(&[("SELECT 1; GET color", "green"), ("GET visits", "7"), ("EXISTS cart", "0")]);
+}

@@ -9,6 +9,8 @@
 //! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
 //! because fencing tokens from before the export may still be in use. A bundle is written only if no key is lost.
 
+use std::cell::Cell;
+
 use dkvs::{Bytes, Context, Version, register};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering;
@@ -77,28 +79,15 @@ impl KeyJob for AddJob {
     async fn run_alone(self, cluster: &Cluster, in_run: RunOutcome) -> (Self::Outcome, usize) {
         let len = self.value_len();
         let may_be_written = in_run == RunOutcome::Unknown;
-        if may_be_written && self.has_its_register(cluster).await {
-            return (self.written(), len);
-        }
         let Self { key, holds } = self;
         let added = match holds {
             Holds::Siblings(values) => add_siblings(cluster, &key, values).await,
             Holds::Collection(value) => add_collection(cluster, &key, value).await,
-            Holds::Register(register) => add_register(cluster, &key, register).await,
+            Holds::Register(register) => add_register(cluster, &key, register, may_be_written).await,
         };
         // If the run's outcome was unknown and the values are there now, the run has probably written them.
         let is_from_run = may_be_written && matches!(added, Ok(Added::Known));
         ((key, if is_from_run { Ok(Added::Written) } else { added }), len)
-    }
-}
-
-impl AddJob {
-    /// Whether the line is a register, and the cluster has its value.
-    async fn has_its_register(&self, cluster: &Cluster) -> bool {
-        let Holds::Register(RegisterLine { db, kind, value, .. }) = &self.holds else { return false };
-        let register = cluster.client.register(*db, self.key.clone());
-        let found = cluster.retry(|| find(&register, Some((*kind, value)))).await;
-        found.is_ok_and(|found| found.is_some_and(|found| found.is_equal))
     }
 }
 
@@ -156,7 +145,12 @@ fn no_siblings() -> Error {
     )
 }
 
-async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Result<Added, Error> {
+async fn add_register(
+    cluster: &Cluster,
+    key: &Bytes,
+    line: RegisterLine,
+    may_be_written: bool,
+) -> Result<Added, Error> {
     let RegisterLine { db, kind, value, version, expires, .. } = line;
     if has_expired(expires, cluster.now()) {
         return Ok(Added::Expired);
@@ -173,7 +167,31 @@ async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Res
         let set = set(&register, kind, &value, expires).await?;
         try_change(set.if_absent().above(version)).await
     };
-    Ok(if cluster.retry(write).await? { Added::Register } else { Added::Taken })
+    let has_this_value = async || {
+        let found = cluster.retry(|| find(&register, Some((kind, &value)))).await;
+        found.is_ok_and(|found| found.is_some_and(|found| found.is_equal))
+    };
+    retry_if_absent(cluster, may_be_written, write, has_this_value).await
+}
+
+/// Retries `write`, which returns `false` if the register has a value. After a run or an attempt with an unknown
+/// outcome, an equal value is probably the import's own.
+async fn retry_if_absent(
+    cluster: &Cluster,
+    may_be_written: bool,
+    write: impl AsyncFn() -> Result<bool, Error>,
+    has_this_value: impl AsyncFn() -> bool,
+) -> Result<Added, Error> {
+    let may_be_written = Cell::new(may_be_written);
+    let attempt = || async {
+        let written = write().await;
+        if matches!(written, Err(Error::Cluster(dkvs::Error::Unknown(_)))) {
+            may_be_written.set(true);
+        }
+        written
+    };
+    let is_own = cluster.retry(attempt).await? || (may_be_written.get() && has_this_value().await);
+    Ok(if is_own { Added::Register } else { Added::Taken })
 }
 
 /// Stores a bundle if that only adds keys, and returns their number.
@@ -232,7 +250,10 @@ fn missing(mut values: Vec<Sibling>, found: &[Version]) -> Missing {
 
 #[cfg(test)]
 mod tests {
-    use dkvs::Hlc;
+    use std::net::UdpSocket;
+    use std::time::Duration;
+
+    use dkvs::{Client, ClientConfig, Durability, Hlc, QuorumKind, QuorumReport};
 
     use super::*;
 
@@ -244,6 +265,33 @@ mod tests {
     fn assert_missing(values: &[Sibling], found: &[Version], expected: &[Sibling], replaces: bool) {
         let expected = Missing { values: expected.to_vec(), replaces };
         assert_eq!(missing(values.to_vec(), found), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_register_counts_as_written_if_an_attempt_with_an_unknown_outcome_has_left_its_value() {
+        // The client sends nothing to this server.
+        let server = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let list = format!("127.0.0.1 {} 1\n", server.local_addr().unwrap().port());
+        let list = dkvs::servers::parse(&list, "test").unwrap();
+        let client = Client::with_servers(list, ClientConfig::default()).await.unwrap();
+        let cluster = Cluster::new(client, Durability::default());
+        let report = QuorumReport {
+            kind: QuorumKind::Write,
+            needed: 1,
+            owners: Vec::new(),
+            stand_ins: Vec::new(),
+            waited: Duration::ZERO,
+        };
+        for (first_error, is_equal, expected) in [
+            (dkvs::Error::Unknown(report.clone()), true, Added::Register),
+            (dkvs::Error::Unknown(report.clone()), false, Added::Taken),
+            (dkvs::Error::Unavailable(report), true, Added::Taken),
+        ] {
+            let first_error = Cell::new(Some(first_error));
+            let write = async || first_error.take().map_or(Ok(false), |error| Err(Error::Cluster(error)));
+            let added = retry_if_absent(&cluster, false, write, async || is_equal).await;
+            assert_eq!(added.unwrap(), expected);
+        }
     }
 
     #[test]

@@ -81,6 +81,8 @@ pub(super) struct Measured {
     has_long_element: bool,
     /// Whether Redis has too little free memory to send the collection, whether whole or in pieces.
     lacks_memory: bool,
+    /// Whether it is a collection that merges, and that the front end of DKVS refuses to read.
+    is_refused: bool,
 }
 
 /// A collection that is read piece by piece. An element that a scan returns twice counts twice.
@@ -112,6 +114,8 @@ impl Measured {
             Err(into.too_long(kind))
         } else if self.lacks_memory {
             Err(NO_MEMORY.into())
+        } else if self.is_refused {
+            Err("which merge (name them in redis_merge_keys of the source)".into())
         } else {
             Ok(kind)
         }
@@ -165,11 +169,13 @@ pub(super) async fn measure(source: &Source, keys: &[Bytes], into: Keyspace) -> 
     let wanted: Vec<_> = measured.iter_mut().filter(is_wanted).collect();
     let counts = counts(redis, &wanted).await?;
     for (found, count) in wanted.into_iter().zip(counts) {
-        if found.kind() == Some(Kind::STRING) {
-            found.len = count;
-        } else {
-            found.elements = count;
-            others.push(found);
+        match count {
+            None => found.is_refused = true,
+            Some(len) if found.kind() == Some(Kind::STRING) => found.len = len,
+            Some(elements) => {
+                found.elements = elements;
+                others.push(found);
+            }
         }
     }
     let unsure = estimate_from_memory(source, others).await?;
@@ -199,14 +205,16 @@ async fn types(redis: &Redis, keys: &[Bytes]) -> Result<Vec<Measured>, Error> {
     Ok(measured)
 }
 
-/// Returns the length of each string and the element count of each collection, and 0 for other types.
-async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Error> {
+/// Returns the length of each string and the element count of each collection, and 0 for other types. `None` if the
+/// source is DKVS, and its quorum keys refuse the command.
+async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<Option<usize>>, Error> {
     let command = |found: &Measured| Some(RedisType::of(found.kind()?)?.count.as_bytes());
     let commands: Vec<_> = keys.iter().filter_map(|found| Some(vec![command(found)?, &found.key])).collect();
     let mut replies = redis.ask_all(&commands).await?.into_iter();
     let count = |found: &&mut Measured| match command(found).and_then(|_| replies.next()) {
-        Some(reply) => Ok(redis.peer.of_key(&found.key, reply)?.unwrap_or(0)),
-        None => Ok(0),
+        Some(Reply::Error(error)) if error.contains("does not work on quorum keys") => Ok(None),
+        Some(reply) => Ok(Some(redis.peer.of_key(&found.key, reply)?.unwrap_or(0))),
+        None => Ok(Some(0)),
     };
     keys.iter().map(count).collect()
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dkvs::Bytes;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::numbering;
 
 use super::Restore;
@@ -72,6 +73,9 @@ impl Restore {
         }
         progress.clear();
         for saved in bundles.into_iter().map(Arc::new) {
+            self.cluster.check_open(Keyspace::Bundle(saved.db)).map_err(|reason| {
+                Error::NotChanged(format!("{reason}, or choose other databases with --db"))
+            })?;
             match self.visit_bundle(&saved, pass, tally).await {
                 Ok(visited) => *tally = visited,
                 Err(Error::Cluster(error)) if is_refusal(&error) => {

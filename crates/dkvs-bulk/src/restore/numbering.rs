@@ -14,7 +14,8 @@ use crate::format::Section;
 use crate::terminal::note;
 
 pub(super) const CLOSING: &str = "It will first close the Redis databases 0 to 15, so that a program with an old \
-                                  number gets an error. With --new-numbers they stay open.";
+                                  number gets an error. The servers refuse that if evict_from names one of them. \
+                                  With --new-numbers they stay open.";
 
 impl Restore {
     /// Whether the restore will close the databases 0 to 15.
@@ -22,14 +23,10 @@ impl Restore {
         self.closes_low_numbers
     }
 
-    /// Names the keys that get another number, and returns whether the restore must close the old ones. Fails if the
-    /// cluster does not serve some database of the file.
+    /// Names the keys that get another number, and returns whether the restore must close the old ones.
     pub(super) async fn check_numbers(&self) -> Result<bool, Error> {
         let mut has_old_numbers = self.summary.header.is_of_closed_cluster();
         for keyspace in self.summary.keyspaces().filter(|keyspace| self.has(Section::of(*keyspace))) {
-            self.cluster.check_open(keyspace).map_err(|reason| {
-                Error::NotChanged(format!("{reason}, or choose other databases with --db"))
-            })?;
             if let Some(move_in_words) = self.summary.header.move_in_words(keyspace) {
                 note(&move_in_words);
                 has_old_numbers = true;

@@ -10,6 +10,8 @@ use clap::builder::ValueHint;
 use clap::{Arg, Command};
 use dkvs::Partition;
 use dkvs_bulk::terminal::is_control;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering;
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
@@ -95,7 +97,7 @@ impl Completion {
         }
     }
 
-    fn values(&self, argument: &Arg, word: &str, db: Option<u8>) -> Vec<String> {
+    fn values(&self, argument: &Arg, word: &str, db: Option<Keyspace>) -> Vec<String> {
         let possible = argument.get_possible_values();
         if !possible.is_empty() {
             let names = possible.iter().map(|value| value.get_name().to_owned());
@@ -111,8 +113,9 @@ impl Completion {
         }
     }
 
-    /// Keys with this prefix, as far as they are found in time. Keys that are not text cannot be typed.
-    fn keys(&self, prefix: &str, db: Option<u8>) -> Vec<String> {
+    /// Keys with this prefix, as far as they are found in time. Keys that are not text cannot be typed. The keys of
+    /// a bundle are not offered.
+    fn keys(&self, prefix: &str, db: Option<Keyspace>) -> Vec<String> {
         let Some(cluster) = self.cluster() else { return Vec::new() };
         let mut found = Vec::new();
         let search = async {
@@ -121,8 +124,11 @@ impl Completion {
                 && found.len() < KEYS_MAX
             {
                 let page = match db {
-                    Some(db) => cluster.client.register_keys(db, from, PAGE_RECORDS).await,
-                    None => cluster.client.keys(from, PAGE_RECORDS).await,
+                    Some(Keyspace::Registers(db)) => {
+                        cluster.client.register_keys(db, from, PAGE_RECORDS).await
+                    }
+                    Some(Keyspace::Bundle(_)) => return,
+                    Some(Keyspace::Quorum) | None => cluster.client.keys(from, PAGE_RECORDS).await,
                 };
                 let Ok(page) = page else { return };
                 let texts = page.keys.iter().filter_map(|key| std::str::from_utf8(key).ok());
@@ -140,14 +146,16 @@ impl Completion {
     }
 }
 
-/// The namespace whose registers the operation names; `None` if it names quorum keys.
-fn database(op: &Command, words: &[String]) -> Option<u8> {
+/// The keyspace that `--db` names, if any. Some operations take a namespace there, and the others a Redis database.
+fn database(op: &Command, words: &[String]) -> Option<Keyspace> {
     let option = taking_value(op, "--db")?;
     let mut given =
         words.iter().enumerate().take_while(|(_, word)| *word != "--").filter_map(|(at, word)| {
             if word == "--db" { words.get(at + 1).map(String::as_str) } else { word.strip_prefix("--db=") }
         });
-    given.next().or_else(|| option.get_default_values().first()?.to_str())?.parse().ok()
+    let number: u8 = given.next().or_else(|| option.get_default_values().first()?.to_str())?.parse().ok()?;
+    let is_namespace = option.get_value_names()?.first()?.as_str() == "NAMESPACE";
+    if is_namespace { Some(Keyspace::Registers(number)) } else { numbering::keyspace(number) }
 }
 
 /// The index of the operation among the words.
@@ -272,6 +280,23 @@ mod tests {
         assert_eq!(candidates("register --db 2 "), ["get", "set", "add", "delete", "help"]);
         assert_eq!(candidates("register set --if"), ["--if-absent", "--if-version"]);
         assert_eq!(candidates("nonsense "), [""; 0]);
+    }
+
+    #[test]
+    fn db_is_a_namespace_or_a_database_as_the_operation_takes_it() {
+        let mut command = args::command();
+        command.build();
+        for (line, expected) in [
+            ("watch --db 2", Some(Keyspace::Registers(2))),
+            ("lock", Some(Keyspace::Registers(1))),
+            ("explain --db 102", Some(Keyspace::Registers(2))),
+            ("explain --db=100", Some(Keyspace::Quorum)),
+            ("keys --db 2", Some(Keyspace::Bundle(34))),
+            ("keys", None),
+        ] {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(database(command.find_subcommand(&words[0]).unwrap(), &words), expected, "{line}");
+        }
     }
 
     #[test]

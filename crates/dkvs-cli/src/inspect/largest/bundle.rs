@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use dkvs::Client;
 use dkvs::register::BUNDLES;
+use dkvs::{Client, Numbering};
 use dkvs_browse::Space;
 use dkvs_bulk::terminal::{Progress, aligned, grouped, note, shell_word};
 use dkvs_commands::ReadableBytes;
@@ -37,8 +37,9 @@ pub(in crate::inspect) async fn run(
     let stored = match space {
         Space::Database(stored) if BUNDLES.contains(&stored) => stored,
         Space::Keys | Space::Items | Space::Database(_) => {
+            let first = if client.numbering() == Numbering::Closed { BUNDLES.start } else { 0 };
             return Err(Failure::Usage(format!(
-                "database {db} is no bundle, as 0 to 31 are. Without --db, this lists the largest collections \
+                "database {db} is no bundle, as {first} to 31 are. Without --db, this lists the largest collections \
                  of all"
             )));
         }
