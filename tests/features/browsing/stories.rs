@@ -165,6 +165,7 @@ fn the_pages_of_a_collection_have_each_element_once() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn long_values_make_short_pages() {
     play(layout(3, "ABC"), async |_, client| {
         let long = Bytes::from(vec![b'v'; 800_000]);

@@ -119,6 +119,7 @@ fn a_bundle_keeps_its_keys_without_a_ttl_and_those_that_expire_last() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn bundles_and_other_caches_share_one_budget_and_one_order() {
     play("ABC", async |stage| {
         let front_end = front_end(stage, 'A').await;

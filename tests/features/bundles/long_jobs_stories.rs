@@ -87,6 +87,7 @@ fn a_listing_gives_up_on_disks_that_hang_and_at_once_on_a_cluster_that_is_down()
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_new_owner_gets_most_records_in_runs_and_not_by_their_keys() {
     // Otherwise the new owner fetches all in no time, before the others have begun.
     let pace = |config: &mut ServerConfig| config.repair_bytes_per_s_max = 8 << 10;

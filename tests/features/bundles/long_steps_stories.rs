@@ -165,6 +165,7 @@ fn a_step_learns_its_outcome_after_an_outage_that_outlasts_its_upload() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_full_disk_takes_the_pages_of_a_step_that_removes_and_of_no_other() {
     play(layout(3, "ABC"), async |stage, client| {
         with_jobs(&client).await;

@@ -104,6 +104,7 @@ fn an_owner_casts_no_vote_without_the_tree() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn one_pull_is_enough_while_changes_outpace_it_and_other_owners_propose_meanwhile() {
     let slow_pulls = |config: &mut dkvs_cluster::ServerConfig| config.repair_bytes_per_s_max = 50_000;
     play_with(layout(3, "ABC"), slow_pulls, async |stage| {

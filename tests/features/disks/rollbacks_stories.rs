@@ -117,6 +117,7 @@ fn a_server_on_an_empty_disk_is_no_witness() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_witness_whose_disk_is_swapped_while_it_is_asked_is_asked_again() {
     for swapped_after in (4..10).map(|step| step * A_MOMENT * 3 / 2) {
         play(layout(3, "ABC"), async |stage, client| {

@@ -130,6 +130,7 @@ async fn counter_after_writes(stage: &Stage, moments: u32) -> u64 {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_reverted_machine_does_not_catch_up_with_its_lost_counter_while_it_is_cut_off() {
     play(async |stage, _| {
         let first = counter_after_writes(stage, 30).await;

@@ -97,6 +97,7 @@ fn a_listing_waits_for_a_slow_witness() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn an_edit_waits_for_a_slow_witness() {
     assert_waits_for_slow_witness(async |client| Some(client.merging(key_of("CBA")).add(0).await.ok()? == 2));
 }

@@ -93,6 +93,7 @@ fn connections_that_fail_for_a_moment_are_no_firewall() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_firewall_is_blamed_only_while_it_blocks() {
     // The firewall opens at every phase of the probe cycle.
     for phase in 0..8 {
@@ -126,6 +127,7 @@ fn a_server_that_joins_is_filling_and_one_that_has_left_says_so() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_server_on_an_empty_disk_or_a_replaced_one_says_so() {
     play(layout(3, "ABC"), async |stage| {
         sleep(LONG).await;

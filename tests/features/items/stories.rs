@@ -86,6 +86,7 @@ fn a_put_that_a_later_delete_has_not_seen_stays_in_the_range() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_range_goes_past_more_tombstones_than_an_answer_has() {
     play_with(layout(3, "ABC"), without_repair, async |stage| {
         let items = stage.client().items("queue");

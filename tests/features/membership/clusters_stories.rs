@@ -136,6 +136,7 @@ async fn is_refilled(stage: &Stage) -> bool {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn the_last_founder_is_refilled_although_its_list_has_only_former_servers() {
     for stopped in ["AB", "A", "B", ""] {
         play(layout(3, "ABC"), async |stage| {
@@ -177,6 +178,7 @@ fn the_last_founder_keeps_an_early_write_and_is_refilled_with_a_present_list() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_founder_of_a_new_cluster_follows_no_earlier_one_that_has_none_of_its_servers() {
     // Either another founder answers, or too little is left of the earlier cluster.
     for (founders, stopped) in [("AC", "AB"), ("C", "ABE")] {

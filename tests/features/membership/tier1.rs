@@ -12,6 +12,7 @@ use dkvs_tests::redis::RawClient;
 use crate::membership::helpers::{alone, change_to, config, name};
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn the_front_ends_follow_a_change_of_servers() {
     let directory = tempfile::tempdir().unwrap();
     let mut old = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");

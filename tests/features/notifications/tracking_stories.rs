@@ -134,6 +134,7 @@ fn with_noloop_a_client_hears_of_no_write_of_its_own_and_of_the_next_by_another(
 }
 
 #[test]
+#[ignore = "second tier"]
 fn with_noloop_a_write_hides_no_change_that_has_come_just_before_it() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut redis = tracker(&Redis::start(&client).await, 16, "NOLOOP").await;

@@ -27,6 +27,7 @@ async fn what_was_put_is_got_with_every_quorum_up_to_five() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_quorum_that_cannot_be_is_refused_before_anything_is_sent() {
     let mut cluster = Cluster::start(Plan::of(3)).await;
     let client = cluster.client().await;

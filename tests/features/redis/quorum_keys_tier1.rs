@@ -15,6 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 /// Random commands on few keys, sent at once, have the replies of a map that does one after the other.
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_pipeline_looks_as_if_its_commands_ran_one_after_the_other() {
     const SEED: u64 = 7;
     let cluster = Cluster::start(Plan::of(3)).await;

@@ -14,6 +14,7 @@ fn eval(script: &str, rest: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_rate_limit_through_three_front_ends_is_exact_and_nobody_starves() {
     const CONNECTIONS: usize = 200;
     const LIMIT: usize = 4_000;
@@ -40,6 +41,7 @@ async fn a_rate_limit_through_three_front_ends_is_exact_and_nobody_starves() {
 }
 
 #[tokio::test]
+#[ignore = "second tier"]
 async fn a_script_beyond_its_key_or_its_limits_has_no_effect() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;

@@ -27,6 +27,7 @@ async fn life_of_lock(client: &Client, owners: &str, meanwhile: impl FnOnce()) -
 }
 
 #[test]
+#[ignore = "second tier"]
 fn one_wrong_clock_ends_no_value_and_refuses_no_change_whether_it_jumps_or_starts_so() {
     for (error_ms, restarts) in [(HOURS_MS, false), (HOURS_MS, true), (-HOURS_MS, false), (-HOURS_MS, true)] {
         play(layout(3, "ABC"), async |stage, client| {

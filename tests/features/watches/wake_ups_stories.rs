@@ -187,6 +187,7 @@ fn each_way_to_change_a_key_of_a_bundle_wakes_its_waiter() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn a_waiter_learns_of_a_push_during_an_outage_in_which_its_version_was_swept_and_a_server_has_died() {
     play(layout(3, MANY_SERVERS), async |stage, client| {
         let owners = start_all(stage, &client).await;
