@@ -294,6 +294,27 @@ fn no_tombstone_is_forgotten_while_an_owner_has_missed_it() {
 }
 
 #[test]
+fn a_tombstone_outlasts_an_outage_by_the_time_in_which_its_writer_can_ask_again() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let key = key_of("ABC");
+        let register = client.register(1, &key);
+        // The outages end at different points of the interval of tombstone GC.
+        for outage in (0..4).map(|step| LONG + step * 5 * A_MOMENT) {
+            register.set("v").await.unwrap();
+            register.delete().await.unwrap();
+            sleep(A_MOMENT).await;
+            stage.link('C', "AB", Link::Cut);
+            sleep(outage).await;
+            stage.link('C', "AB", Link::Whole);
+            sleep(19 * A_MOMENT).await;
+            assert_eq!(stage.acceptors("ABC", &key), "ABC");
+            sleep(LONG).await;
+            assert_eq!(stage.acceptors("ABC", &key), "");
+        }
+    });
+}
+
+#[test]
 fn no_tombstone_is_forgotten_before_former_owners_have_erased_their_copies() {
     play(layout(3, "ABCD"), async |stage, client| {
         let key = key_of("ABCD");

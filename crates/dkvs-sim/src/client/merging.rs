@@ -43,7 +43,14 @@ impl Worker {
         self.recorded.find_home().await;
         let shared = self.recorded.shared.clone();
         let EditPlan { key, quorum, .. } = plan;
-        let Some(change) = self.draw(plan, random) else { return };
+        let is_persisting = matches!(self.theme(), Some(Theme::Persisted(from)) if now() >= micros(from));
+        let plan = EditPlan { ttl: plan.ttl.filter(|_| !is_persisting), ..plan };
+        let change = if is_persisting && random.random_bool(0.5) {
+            Some(Change::Persist)
+        } else {
+            self.draw(plan, random)
+        };
+        let Some(change) = change else { return };
         let ttl =
             plan.ttl.filter(|_| matches!(change, Change::Insert(_) | Change::Increment(_) | Change::Expire));
         let ttl_ms = ttl.map(|ttl| micros(ttl) / 1_000);
@@ -80,16 +87,19 @@ impl Worker {
         self.recorded.shared.recorder.with(|history| history.merging.sums.insert(id, sums));
     }
 
+    fn theme(&self) -> Option<Theme> {
+        self.recorded.shared.plan.merging.as_ref().map(|plan| plan.theme)
+    }
+
     /// `None` if a counter has used up its digits.
     fn draw(&self, EditPlan { key, merging, ttl, .. }: EditPlan<'_>, random: &mut StdRng) -> Option<Change> {
         if merging.is_extended && ttl.is_some() && random.random_bool(0.3) {
             return Some(*pick(&[Change::Expire, Change::Expire, Change::Persist], random));
         }
         let used = self.terms_of(key);
-        let theme = self.recorded.shared.plan.merging.as_ref().map(|plan| plan.theme);
         let term = match merging.kind {
             // Each field gets increments throughout the run, and so from many actors.
-            Kind::HASH if theme == Some(Theme::CrashLoop) => {
+            Kind::HASH if self.theme() == Some(Theme::CrashLoop) => {
                 Term { name: used % FIELDS, digit: used / FIELDS }
             }
             Kind::SET => Term { name: random.random_range(0..MEMBERS), digit: 0 },

@@ -18,7 +18,7 @@ pub(super) fn add_theme(plan: &Plan, strikes: &mut Vec<Strike>) {
     let gap = plan.chaos / STRIKES;
     let times = (0..2 * STRIKES).map(|number| QUIET + gap * number);
     match merging.theme {
-        Theme::Mixed => {}
+        Theme::Mixed | Theme::Persisted(_) => {}
         Theme::FastClock(server) => {
             strikes.retain(|strike| !matches!(strike.fault, Fault::Clock(_)));
             for at in times.filter(|_| random.random_bool(0.4)) {

@@ -37,6 +37,8 @@ pub enum Theme {
     CrashLoop,
     /// The first two owners of one key cannot reach each other, and both coordinate edits. So each is often stale.
     StaleOwners,
+    /// Edits bring a TTL until this time. Then clients remove the expiries, before the first one ends.
+    Persisted(Duration),
 }
 
 /// The use of one key.
@@ -79,6 +81,12 @@ impl MergingPlan {
                 plan.client_hosts = plan.client_hosts.max(2);
                 plan.mix.deletes = plan.mix.deletes.max(0.3);
             }
+            Theme::Persisted(from) => {
+                plan.expiry = Some(ExpiryPlan { share: 1.0, ttls: vec![from * 4], clock_skew_ms_max: 1_000 });
+                merging.eviction.caches.clear();
+                // A removal beside concurrent edits may hide elements from a change of the expiry.
+                plan.mix.deletes = 0.0;
+            }
         }
         merging
     }
@@ -102,6 +110,7 @@ impl Theme {
     fn of(plan: &Plan) -> Self {
         let random = &mut seed::random(plan.seed, "merging theme", 0);
         let fast_clock = Self::FastClock(random.random_range(0..usize::from(plan.servers)));
-        *pick(&[Self::Mixed, Self::StaleOwners, fast_clock, Self::CrashLoop], random)
+        let persisted = Self::Persisted(plan.chaos / 8);
+        *pick(&[Self::Mixed, Self::Mixed, Self::StaleOwners, persisted, fast_clock, Self::CrashLoop], random)
     }
 }
