@@ -88,8 +88,6 @@ pub struct ServerConfig {
     pub run_len_max: usize,
     /// Whether a release before 0.6.0 has written this server's data. It counts only until the servers have met.
     pub has_old_numbers: bool,
-    /// Whether the cluster has opened the databases 0 to 15 since this server has stored its view.
-    pub has_missed_renumbering: bool,
     /// Which stored data may be evicted, and its budget.
     pub eviction: Eviction,
     /// Counts the keys that the servers of the process have evicted, for its Redis front end.
@@ -158,7 +156,6 @@ impl ServerConfig {
             change_log_len_max: 4_096,
             run_len_max: usize::MAX,
             has_old_numbers: false,
-            has_missed_renumbering: false,
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),
             refused_commands: Arc::new(Vec::new),

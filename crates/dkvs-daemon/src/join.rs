@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use dkvs::cluster::{self, Layout, View, Zone};
-use dkvs::{Client, ClientConfig, EndpointConfig, Numbering, ServerName, machines};
+use dkvs::{Client, ClientConfig, EndpointConfig, ServerName, machines};
 use tokio::time::{Instant, sleep};
 
 use crate::settings::Settings;
@@ -52,8 +52,10 @@ pub(crate) async fn join(
     nodes: Option<u32>,
     settings: &Settings,
 ) -> anyhow::Result<(usize, View)> {
+    let endpoint = EndpointConfig { keys: settings.front_end_keys(), ..EndpointConfig::default() };
+    let config = ClientConfig { endpoint, ..ClientConfig::default() };
     let refused = || format!("cannot join the cluster of {known}");
-    let client = Client::connect_with(known, client_config(settings)).await.with_context(refused)?;
+    let client = Client::connect_with(known, config).await.with_context(refused)?;
     let mut tries = TRIES;
     loop {
         let view = client.cluster().await?.view;
@@ -81,19 +83,6 @@ pub(crate) async fn join(
             return Err(error).with_context(refused);
         }
     }
-}
-
-/// Whether a server of `view` outside this `machine` answers, and has the databases 0 to 15 open.
-pub(crate) async fn is_renumbered(view: &View, machine: &[ServerName], settings: &Settings) -> bool {
-    let others = view.goal().servers.iter().filter(|entry| !machine.contains(&entry.name));
-    let known = Vec::from_iter(others.map(|entry| entry.name.to_string())).join(",");
-    let config = ClientConfig { timeout: Duration::from_secs(5), ..client_config(settings) };
-    Client::connect_with(&known, config).await.is_ok_and(|client| client.numbering() == Numbering::Bundles)
-}
-
-fn client_config(settings: &Settings) -> ClientConfig {
-    let endpoint = EndpointConfig { keys: settings.front_end_keys(), ..EndpointConfig::default() };
-    ClientConfig { endpoint, ..ClientConfig::default() }
 }
 
 /// A server can join only a datacenter that exists.

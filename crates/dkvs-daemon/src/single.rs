@@ -86,9 +86,6 @@ pub(crate) async fn start(
     if let Some(view) = view {
         quorum = settings.quorum_in(&view)?;
         server_config.quorum = quorum;
-        if server_config.eviction.check_open(view.features().numbering()).is_err() {
-            server_config.has_missed_renumbering = join::is_renumbered(&view, machine, settings).await;
-        }
         seeds = None; // It is in a cluster already.
         if !(view.is_first_layout() && matches!(source, Source::File(..))) {
             source = Source::Data(view);

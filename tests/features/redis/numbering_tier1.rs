@@ -2,16 +2,13 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use dkvs::{Client, ClientConfig, Numbering};
+use dkvs::ClientConfig;
 use dkvs_auth::{Keys, Role};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::eviction::Cache;
 use dkvs_proto::PROTOCOL;
 use dkvs_redis::Config;
-use dkvs_storage::DataDir;
-use dkvs_tests::fleet::Fleet;
 use dkvs_tests::keys::{credential, secrets};
-use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, PATIENCE, Plan, SILENCE_MAX, eventually};
 use futures::future::join_all;
@@ -201,43 +198,4 @@ async fn a_server_does_not_start_while_evict_from_names_a_closed_database() {
     CACHE.store(1, Ordering::Relaxed);
     let refused = cluster.upgrade(server, PROTOCOL).await.unwrap_err().to_string();
     assert!(refused.contains("correct evict_from: database 1 is closed"), "{refused}");
-}
-
-/// A client of one server, once that server has this numbering.
-async fn client_with_numbering(fleet: &Fleet, server: usize, numbering: Numbering) -> Client {
-    let client = fleet.client_of(server, ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
-    let has_it = async || (client.refresh().await.is_ok() && client.numbering() == numbering).then_some(());
-    eventually("the numbering", has_it).await;
-    client
-}
-
-#[tokio::test]
-#[ignore = "second tier"]
-async fn a_server_that_has_missed_the_renumbering_starts_with_a_low_number_in_evict_from() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "");
-    for server in fleet.all() {
-        let (data, _) = DataDir::open(&fleet.data(server), &fleet.owner(server)).unwrap();
-        data.mark_old_numbers().unwrap();
-        data.mark_clean().unwrap();
-    }
-    fleet.start(&fleet.all());
-    client_with_numbering(&fleet, 2, Numbering::Closed).await;
-    let client = client_with_numbering(&fleet, 0, Numbering::Closed).await;
-    assert!(fleet.terminate(2).success());
-    fleet.configure(2, "evict_from = [1]\nevict_above_bytes = 1048576");
-    fleet.launch(2);
-    assert!(fleet.wait_ready(2).is_err(), "the other servers are closed too");
-
-    eventually("the renumbering", async || {
-        client.refresh().await.ok()?;
-        client.renumber(client.ring().epoch(), Numbering::Bundles).await.ok()
-    })
-    .await;
-    for server in [0, 1] {
-        client_with_numbering(&fleet, server, Numbering::Bundles).await;
-    }
-    fleet.start(&[2]);
-    let log = fleet.log_since(2, 0);
-    assert!(log.contains("correct evict_from") && !log.contains("after a crash"), "{log}");
 }

@@ -315,6 +315,23 @@ fn a_tombstone_outlasts_an_outage_by_the_time_in_which_its_writer_can_ask_again(
 }
 
 #[test]
+fn a_tombstone_also_outlasts_a_freeze_of_all_servers() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let key = key_of("ABC");
+        let register = client.register(1, &key);
+        sleep(LONG).await;
+        register.set("v").await.unwrap();
+        register.delete().await.unwrap();
+        sleep(A_MOMENT).await;
+        tokio::time::advance(LONG).await;
+        sleep(19 * A_MOMENT).await;
+        assert_eq!(stage.acceptors("ABC", &key), "ABC");
+        sleep(LONG).await;
+        assert_eq!(stage.acceptors("ABC", &key), "");
+    });
+}
+
+#[test]
 fn no_tombstone_is_forgotten_before_former_owners_have_erased_their_copies() {
     play(layout(3, "ABCD"), async |stage, client| {
         let key = key_of("ABCD");

@@ -38,13 +38,6 @@ fn cluster_status_lists_all_servers() {
 }
 
 #[test]
-fn a_wait_ends_with_its_own_time_and_not_with_the_timeout_of_a_request() {
-    let silent = Cluster::start_with(1, 0, Vec::new());
-    // The request would fail with a report on each server.
-    silent.run("cluster status --wait 1ms").says(3, "no server answered\n");
-}
-
-#[test]
 fn keys_stay_while_copies_and_weights_change() {
     let pairs = (0..200).map(|number| (Bytes::from(format!("k{number}")), Bytes::from("v")));
     let cluster = Cluster::start_with(3, 3, pairs.collect());

@@ -20,14 +20,21 @@ use crate::output::{Output, names};
 
 pub(crate) async fn run(op: &ClusterOp, common: &Common, out: &mut Output) -> Result<(), Failure> {
     let client = Cluster::open_ignoring_quorums(common).await?.client;
-    if let ClusterCommand::Status { wait: Some(time_max) } = op.command {
-        return status::show(&client, &status::ended(&client, time_max).await?, out);
-    }
     // The list of servers may be old, and name servers that have left.
-    client.refresh().await?;
-    if let ClusterCommand::Status { .. } = op.command {
-        return status::show(&client, &client.cluster().await?, out);
+    let refreshed = client.refresh().await;
+    if let ClusterCommand::Status { wait } = op.command {
+        // With `--wait`, a failed refresh is tolerated if the client knows a view (its epoch is not 0). It can know one
+        // only if a server has answered a moment ago.
+        if wait.is_none() || client.ring().epoch() == 0 {
+            refreshed?;
+        }
+        let status = match wait {
+            Some(time_max) => status::ended(&client, time_max).await?,
+            None => client.cluster().await?,
+        };
+        return status::show(&client, &status, out);
     }
+    refreshed?;
     if let ClusterCommand::Recover { registers: true, yes, .. } = op.command {
         return change::recover_registers(&client, yes, op.dry_run, out).await;
     }

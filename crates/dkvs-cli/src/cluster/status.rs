@@ -8,7 +8,6 @@ use dkvs::cluster::{Layout, MemberState, View};
 use dkvs::{Client, ClusterStatus, Member, Numbering, Ring, ServerName};
 use dkvs_bulk::terminal::{Progress, grouped, note};
 use serde::Serialize;
-use tokio::time::{sleep, timeout};
 
 use super::{datacenters, sizes, under_way};
 use crate::failure::Failure;
@@ -88,33 +87,24 @@ pub(super) fn show(client: &Client, status: &ClusterStatus, out: &mut Output) ->
 
 /// Waits until no change is in progress.
 pub(super) async fn ended(client: &Client, time_max: Option<Duration>) -> Result<ClusterStatus, Failure> {
-    let mut failure = Failure::NobodyAnswered;
-    let ended = timeout(time_max.unwrap_or(Duration::MAX), poll(client, &mut failure)).await;
-    ended.ok().flatten().ok_or(failure)
-}
-
-/// Returns the first status without a change, or `None` if it gives up. Keeps in `failure` why the wait goes on.
-async fn poll(client: &Client, failure: &mut Failure) -> Option<ClusterStatus> {
-    // A failed refresh is tolerated if the client knows a view (its epoch is not 0). It can know one only if a server
-    // has answered a moment ago.
-    if let Err(error) = client.refresh().await
-        && client.ring().epoch() == 0
-    {
-        *failure = error.into();
-        return None;
-    }
+    let began = Instant::now();
     let mut progress = Progress::new(Some(1));
     let mut most = 0;
     let mut heard = Instant::now();
     let mut advised = Vec::new();
-    while heard.elapsed() <= SILENCE_MAX {
-        *failure = match client.cluster().await {
+    loop {
+        match client.cluster().await {
             Ok(status) if status.view.new.is_none() => {
                 let wrong_disk = status.members.iter().find(|member| member.state == MemberState::OtherDisk);
-                let Some(member) = wrong_disk else { return Some(status) };
+                let Some(member) = wrong_disk else { return Ok(status) };
                 // This server has another disk than the view lists. If that disk is empty, the servers are about to
                 // begin the change that fills it, so the wait goes on for a while.
-                Failure::Unhealthy(Vec::from_iter(advice(&status, member)))
+                if heard.elapsed() > SILENCE_MAX {
+                    return Err(Failure::Unhealthy(Vec::from_iter(advice(&status, member))));
+                }
+            }
+            Ok(status) if time_max.is_some_and(|time_max| began.elapsed() >= time_max) => {
+                return Err(Failure::Unhealthy(vec![under_way(&status)]));
             }
             Ok(status) => {
                 heard = Instant::now();
@@ -130,13 +120,12 @@ async fn poll(client: &Client, failure: &mut Failure) -> Option<ClusterStatus> {
                         advised.push(member.server.clone());
                     }
                 }
-                Failure::Unhealthy(vec![under_way(&status)])
             }
-            Err(error) => error.into(),
-        };
-        sleep(REFRESH).await;
+            Err(error) if heard.elapsed() > SILENCE_MAX => return Err(error.into()),
+            Err(_) => {}
+        }
+        tokio::time::sleep(REFRESH).await;
     }
-    None
 }
 
 fn table(status: &ClusterStatus) -> Vec<Vec<String>> {

@@ -111,7 +111,7 @@ pub(super) fn check_protocol(config: &ServerConfig, view: &View) -> Result<(), R
 /// Refuses an `evict_from` whose number has meant other keys than it will once the databases are opened.
 pub(super) fn check_caches(config: &ServerConfig, view: &View) -> Result<(), Refusal> {
     let numbering = view.features().granted(config.wish()).numbering();
-    let checked = if config.has_missed_renumbering { Ok(()) } else { config.eviction.check_open(numbering) };
+    let checked = config.eviction.check_open(numbering);
     checked.map_err(|closed| Refusal::Invalid(format!("correct evict_from: {closed}")))
 }
 

@@ -29,7 +29,7 @@ use dkvs_proto::message::replica::Ask;
 use dkvs_replica::Totals;
 use dkvs_replica::registers::Due;
 use futures::stream::{self, StreamExt};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{CALL_MAX, Registers};
 use crate::shared::gc_schedule::{CALLS_AT_ONCE, GcSchedule, batch_keys};
@@ -40,6 +40,9 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(10);
 
 /// The time that a server gets after an outage to repeat its undecided commits, unless no request may take that long.
 const RETURN_GRACE: Duration = Duration::from_secs(10);
+
+/// A sweep that wakes up this late shows that this server was frozen. It has then seen no other server go down.
+const FROZEN_MIN: Duration = Duration::from_secs(1);
 
 const REPAIR_PAUSE: Duration = Duration::from_millis(200);
 
@@ -76,8 +79,13 @@ impl Registers {
         let peers = &self.owners.peers;
         let interval = self.config.reap_interval;
         let mut schedule = GcSchedule::default();
+        let mut awake_since = Instant::now();
         loop {
-            sleep(if interval.is_zero() { SWEEP_PAUSE } else { interval }).await;
+            let due = Instant::now() + if interval.is_zero() { SWEEP_PAUSE } else { interval };
+            sleep_until(due).await;
+            if due.elapsed() > FROZEN_MIN {
+                awake_since = Instant::now();
+            }
             let has_time_slot = schedule.next_interval(peers);
             if self.owners.replica.register_totals() == Totals::default() {
                 continue;
@@ -88,16 +96,19 @@ impl Registers {
                 async |names: Vec<Bytes>| self.repropose_removed(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
             let may_collect = !interval.is_zero() && has_time_slot && !peers.ring.is_changing();
-            if may_collect && self.have_all_been_up() {
+            if may_collect && awake_since.elapsed() >= self.return_grace() && self.have_all_been_up() {
                 self.collect_all(now, &mut schedule).await;
             }
         }
     }
 
+    fn return_grace(&self) -> Duration {
+        RETURN_GRACE.min(self.config.timeout_max)
+    }
+
     fn have_all_been_up(&self) -> bool {
         let peers = &self.owners.peers;
-        let grace = RETURN_GRACE.min(self.config.timeout_max);
-        peers.others().all(|other| peers.is_up(other) && peers.unchanged_for(other) >= grace)
+        peers.others().all(|other| peers.is_up(other) && peers.unchanged_for(other) >= self.return_grace())
     }
 
     /// Collects the old tombstones whose first owner is this server, if there are enough of them for this *time slot*,
