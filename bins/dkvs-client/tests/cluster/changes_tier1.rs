@@ -56,3 +56,15 @@ fn keys_stay_while_copies_and_weights_change() {
     cluster.run("keys --count").is(0, "201\n", "");
     cluster.run("get during").is(0, "OK change\n", "");
 }
+
+#[test]
+#[ignore = "second tier"]
+fn a_wait_whose_time_is_over_still_prints_its_json() {
+    let mut cluster = Cluster::start();
+    cluster.run_all(&["register add visits"]);
+    cluster.stop(2);
+    taken(&cluster, &format!("cluster weight {} 64", cluster.names[0].ring_text()));
+    let waited = cluster.run("cluster status --wait 1ms --json --timeout 2s");
+    assert_eq!(waited.code, 3, "{waited:?}");
+    assert!(waited.json()["epoch"].is_u64(), "{waited:?}");
+}

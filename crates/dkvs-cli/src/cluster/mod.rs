@@ -29,7 +29,7 @@ pub(crate) async fn run(op: &ClusterOp, common: &Common, out: &mut Output) -> Re
             refreshed?;
         }
         let status = match wait {
-            Some(time_max) => status::ended(&client, time_max).await?,
+            Some(time_max) => status::ended(&client, time_max, out).await?,
             None => client.cluster().await?,
         };
         return status::show(&client, &status, out);

@@ -86,7 +86,17 @@ pub(super) fn show(client: &Client, status: &ClusterStatus, out: &mut Output) ->
 }
 
 /// Waits until no change is in progress.
-pub(super) async fn ended(client: &Client, time_max: Option<Duration>) -> Result<ClusterStatus, Failure> {
+pub(super) async fn ended(
+    client: &Client,
+    time_max: Option<Duration>,
+    out: &mut Output,
+) -> Result<ClusterStatus, Failure> {
+    let mut give_up = |status: &ClusterStatus, reasons| {
+        if out.format() == Format::Json {
+            out.json(&status_json(status))?;
+        }
+        Err(Failure::Unhealthy(reasons))
+    };
     let began = Instant::now();
     let mut progress = Progress::new(Some(1));
     let mut most = 0;
@@ -100,11 +110,11 @@ pub(super) async fn ended(client: &Client, time_max: Option<Duration>) -> Result
                 // This server has another disk than the view lists. If that disk is empty, the servers are about to
                 // begin the change that fills it, so the wait goes on for a while.
                 if heard.elapsed() > SILENCE_MAX {
-                    return Err(Failure::Unhealthy(Vec::from_iter(advice(&status, member))));
+                    return give_up(&status, Vec::from_iter(advice(&status, member)));
                 }
             }
             Ok(status) if time_max.is_some_and(|time_max| began.elapsed() >= time_max) => {
-                return Err(Failure::Unhealthy(vec![under_way(&status)]));
+                return give_up(&status, vec![under_way(&status)]);
             }
             Ok(status) => {
                 heard = Instant::now();
