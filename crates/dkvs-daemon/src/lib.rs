@@ -236,16 +236,22 @@ async fn start(
     sites: &[Settings],
     signals: &mut Signals,
 ) -> anyhow::Result<(Vec<Running>, Banner, Option<FarLink>)> {
-    let (servers, banner, link) = match servers {
-        Servers::Local(local) => local::start(&local, sites, signals).await?,
-        Servers::Single(single) => machine::start(single, &sites[0], signals)
-            .await
-            .map(|(servers, banner)| (servers, banner, None))?,
+    let mut running = Vec::new();
+    let started = match servers {
+        Servers::Local(local) => local::start(&local, sites, signals, &mut running).await,
+        Servers::Single(single) => {
+            machine::start(single, &sites[0], signals, &mut running).await.map(|banner| (banner, None))
+        }
     };
-    for server in &servers {
+    if started.is_err() {
+        // Otherwise their next start would report a crash. A failure to stop is logged.
+        let _ = running::stop_all(std::mem::take(&mut running), sites[0].stop_grace).await;
+    }
+    let (banner, link) = started?;
+    for server in &running {
         server.settle_alone().await;
     }
-    Ok((servers, banner, link))
+    Ok((running, banner, link))
 }
 
 /// Aborts the process on any panic. Tokio would catch a task's panic and leave the server running.

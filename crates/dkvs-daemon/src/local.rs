@@ -48,12 +48,14 @@ const PORT_TRIES: usize = 1_000;
 
 const REMEDY: &str = "choose other ports with --base-port";
 
-/// Starts a local cluster. `sites` has the settings of each datacenter, or of the whole cluster.
+/// Starts a local cluster. `sites` has the settings of each datacenter, or of the whole cluster. Adds each server to
+/// `running` as soon as it runs.
 pub(crate) async fn start(
     plan: &LocalPlan,
     sites: &[Settings],
     signals: &mut Signals,
-) -> anyhow::Result<(Vec<Running>, Banner, Option<FarLink>)> {
+    running: &mut Vec<Running>,
+) -> anyhow::Result<(Banner, Option<FarLink>)> {
     let ports = bind(plan)?;
     let settings = &sites[0];
     let site_len = usize::from(plan.servers) / sites.len();
@@ -78,7 +80,6 @@ pub(crate) async fn start(
     };
 
     let link = if plan.has_datacenters { Some(FarLink::start(addresses.clone()).await?) } else { None };
-    let mut running = Vec::new();
     let mut rows = Vec::new();
     let data = open_all(&servers, settings, directory).await?;
     signals.begin_serving()?;
@@ -131,7 +132,7 @@ pub(crate) async fn start(
         servers => format!("a local cluster of {servers} servers"),
     };
     let note = note.or_else(|| other_list(&servers));
-    Ok((running, Banner { what, servers: rows, hints: Vec::new(), quorum, durability, pairs: 0, note }, link))
+    Ok((Banner { what, servers: rows, hints: Vec::new(), quorum, durability, pairs: 0, note }, link))
 }
 
 /// Adds the servers that are not members yet. Returns a note for the banner if there were any.
@@ -194,8 +195,18 @@ async fn open_all(
         opening.spawn(async move { anyhow::Ok((index, opened.await?)) });
     }
     let mut data = Vec::new();
+    let mut failure = None;
     while let Some(opened) = opening.join_next().await {
-        data.push(opened??);
+        match opened? {
+            Ok(opened) => data.push(opened),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    if let Some(error) = failure {
+        for (_, data) in data {
+            data.close().await?;
+        }
+        return Err(error);
     }
     data.sort_by_key(|(index, _)| *index);
     Ok(data.into_iter().map(|(_, data)| data).collect())

@@ -17,41 +17,41 @@ use crate::banner::Banner;
 use crate::running::{Running, directory_name};
 use crate::settings::Settings;
 use crate::signals::Signals;
-use crate::single::{self, Started};
-use crate::{join, listen};
+use crate::{join, listen, single};
 
 /// Every data directory has this file.
 const OWNER_FILE: &str = "OWNER";
 
+/// Adds each server to `servers` as soon as it runs.
 pub(crate) async fn start(
     plan: SinglePlan,
     settings: &Settings,
     signals: &mut Signals,
-) -> anyhow::Result<(Vec<Running>, Banner)> {
+    servers: &mut Vec<Running>,
+) -> anyhow::Result<Banner> {
     let first = plan.name.clone().map_or_else(|| single::configured_name(&settings.config), Ok)?;
     let names = machines::names(&first, settings.config.servers_per_machine)?;
-    let mut started = Vec::new();
+    let mut banners = Vec::new();
+    let mut seeds = None;
     for (number, name) in (0..).zip(&names) {
         let settings = settings_of(settings, name, number).await?;
-        started.push(single::start(name.clone(), &names, &plan, &settings, signals).await?);
+        let one = single::start(name.clone(), &names, &plan, &settings, signals).await?;
+        servers.push(one.server);
+        banners.push(one.banner);
+        seeds = seeds.or(one.seeds);
     }
-    let Started { server, mut banner, mut seeds } = started.remove(0);
-    let mut servers = vec![server];
-    for other in started {
-        servers.push(other.server);
-        banner.servers.extend(other.banner.servers);
-        seeds = seeds.or(other.seeds);
-    }
+    let mut banner = banners.remove(0);
+    banner.servers.extend(banners.into_iter().flat_map(|other| other.servers));
     if let Some(cluster) = seeds {
         let view = tokio::select! {
             view = join::join_when_ready(&cluster, &names, settings) => view?,
             // A stop signal ends the wait, because other servers of this machine may already be members, and must stop
             // without waiting for the cluster.
-            () = signals.stop().cancelled() => return Ok((servers, banner)),
+            () = signals.stop().cancelled() => return Ok(banner),
         };
         signals.begin_serving()?;
         banner.quorum = settings.quorum_in(&view)?;
-        for server in &servers {
+        for server in &*servers {
             // A failure is harmless: if the server already holds records, a member has given it the view.
             if let Err(error) = server.join(view.clone()).await {
                 tracing::debug!(%error, "the server hears of its cluster from a member");
@@ -63,7 +63,7 @@ pub(crate) async fn start(
     if names.len() > 1 {
         banner.what += &format!(", and {} more on this machine", names.len() - 1);
     }
-    Ok((servers, banner))
+    Ok(banner)
 }
 
 /// The settings of one of the machine's servers. `number` counts from 0.

@@ -207,8 +207,7 @@ impl Running {
     }
 }
 
-/// Prints the banner, waits for a stop signal, and stops all servers concurrently. Returns the first error once all
-/// have stopped.
+/// Prints the banner, waits for a stop signal, and stops all servers.
 pub(crate) async fn until_signal(
     servers: Vec<Running>,
     front_ends: Vec<FrontEnds>,
@@ -229,9 +228,17 @@ pub(crate) async fn until_signal(
     notify::stopping();
     tracing::info!("stopping");
     drop(front_ends);
+    stop_all(servers, reload.settings.stop_grace).await?;
+    tracing::info!("stopped");
+    banner.print_stopped();
+    Ok(())
+}
+
+/// Stops the servers concurrently. Returns the first error once all have stopped.
+pub(crate) async fn stop_all(servers: Vec<Running>, grace: Duration) -> anyhow::Result<()> {
     let mut stops = JoinSet::new();
     for server in servers {
-        stops.spawn(server.stop(reload.settings.stop_grace));
+        stops.spawn(server.stop(grace));
     }
     let mut result = Ok(());
     while let Some(stopped) = stops.join_next().await {
@@ -239,10 +246,6 @@ pub(crate) async fn until_signal(
             tracing::error!(error = format_args!("{error:#}"), "the server did not stop cleanly");
             result = result.and(Err(error));
         }
-    }
-    if result.is_ok() {
-        tracing::info!("stopped");
-        banner.print_stopped();
     }
     result
 }

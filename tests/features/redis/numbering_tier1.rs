@@ -198,4 +198,5 @@ async fn a_server_does_not_start_while_evict_from_names_a_closed_database() {
     CACHE.store(1, Ordering::Relaxed);
     let refused = cluster.upgrade(server, PROTOCOL).await.unwrap_err().to_string();
     assert!(refused.contains("correct evict_from: database 1 is closed"), "{refused}");
+    assert!(refused.contains("start it once without"), "{refused}");
 }

@@ -70,3 +70,20 @@ fn a_refused_start_is_no_crash() {
     let next = restart(directory.path(), base_port);
     assert!(!next.banner.contains("not stopped cleanly"), "{}", next.banner);
 }
+
+#[test]
+fn one_directory_that_does_not_open_leaves_the_others_clean() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = up(directory.path(), &["--base-port", "0"]);
+    let base_port = first.base_port();
+    assert_eq!(first.end_with("TERM").status, Some(0));
+    let format = directory.path().join(format!("dkvs-data/local/127.0.0.1-{}/FORMAT", base_port + 2));
+    let known = std::fs::read(&format).unwrap();
+    std::fs::write(&format, "99\n").unwrap();
+    let mut errors = (0..20).map(|_| refused(directory.path(), &["--base-port", &base_port.to_string()]).1);
+    assert!(errors.any(|error| !error.contains("is in use")));
+
+    std::fs::write(&format, known).unwrap();
+    let next = restart(directory.path(), base_port);
+    assert!(!next.banner.contains("not stopped cleanly"), "{}", next.banner);
+}

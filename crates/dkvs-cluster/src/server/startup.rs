@@ -112,7 +112,12 @@ pub(super) fn check_protocol(config: &ServerConfig, view: &View) -> Result<(), R
 pub(super) fn check_caches(config: &ServerConfig, view: &View) -> Result<(), Refusal> {
     let numbering = view.features().granted(config.wish()).numbering();
     let checked = config.eviction.check_open(numbering);
-    checked.map_err(|closed| Refusal::Invalid(format!("correct evict_from: {closed}")))
+    checked.map_err(|closed| {
+        Refusal::Invalid(format!(
+            "correct evict_from: {closed}. If they were opened while this server was down, start it once without \
+             these numbers"
+        ))
+    })
 }
 
 pub(super) fn ring_of(config: &ServerConfig, view: &View) -> Ring {
