@@ -294,7 +294,7 @@ fn has_effect(op: &str, option: &str) -> bool {
         "restore" => !is_among(&["sloppy", "strict", "raw"]),
         "import" | "bench" => option != "raw",
         "ring" | "explain" => option == "n" || !is_about_quorums && option != "raw",
-        "dump-ring" | "status" | "largest" | "cluster" => !is_about_quorums && option != "raw",
+        "dump-ring" | "status" | "cluster" => !is_about_quorums && option != "raw",
         "top" => is_among(&["json", "servers", "connect", "credential_file", "timeout"]),
         "verify" => is_among(&["credential_file", "json"]),
         "completions" | "man" => option == "credential_file",
@@ -488,7 +488,6 @@ mod tests {
             ("put", "-w <W>", "-r <R>"),
             ("register set", "--db <NAMESPACE>", "-w <W>"),
             ("cluster abort", "--connect", "--sloppy"),
-            ("largest", "--json", "--raw"),
             ("man", "--help", "--connect"),
         ] {
             let help = parse(&format!("{op} --help")).unwrap_err();
