@@ -24,11 +24,15 @@ mod browsing {
 mod bundles {
     mod eviction_stories;
     mod expiry_stories;
-    mod forwarding_stories;
     mod log_stories;
     mod long_jobs_stories;
     mod long_steps_stories;
     mod owners_stories;
+    mod writer_blocking_stories;
+    mod writer_failover_stories;
+    mod writer_listeners_stories;
+    mod writer_stage;
+    mod writer_stories;
 }
 
 mod collections {

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::helpers::register_stage::wall_ms;
-use crate::helpers::stage::{A_MOMENT, CALLER, CLIENT, Stage, address, index, name};
+use crate::helpers::stage::{A_MOMENT, CALLER, CLIENT, LONG, Stage, address, index, name};
 
 const REPLY_LEN_MAX: usize = 1 << 16;
 const PAGE_CACHE_LEN: usize = 1 << 20;
@@ -233,6 +234,56 @@ impl Redis {
             replies.push(lines.next_line().await.unwrap().unwrap());
         }
         replies
+    }
+
+    /// Sends the commands between the `; ` as one pipeline, and joins their [replies](Self::reply).
+    pub(crate) async fn run(&mut self, commands: &str) -> String {
+        let commands = Vec::from_iter(commands.split("; "));
+        // A closed connection shows in the replies.
+        let _ = self.stream.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await;
+        let mut replies = Vec::new();
+        for _ in commands {
+            replies.push(self.reply().await);
+        }
+        replies.join(" ")
+    }
+
+    /// Exactly one reply of any length, as [`Self::ask`] shows it, or `closed`.
+    pub(crate) async fn reply(&mut self) -> String {
+        let read = timeout(LONG, self.read_reply()).await.expect("a reply is overdue");
+        read.unwrap_or_else(|_| "closed".into())
+    }
+
+    async fn read_reply(&mut self) -> io::Result<String> {
+        let mut lines = Vec::new();
+        let mut values_left = 1;
+        while values_left > 0 {
+            let line = self.read_line().await?;
+            let kind = line.as_bytes()[0];
+            let count = line[1..].parse::<usize>().ok();
+            lines.push(line);
+            values_left -= 1;
+            match (kind, count) {
+                (b'*' | b'~' | b'>', Some(count)) => values_left += count,
+                (b'%', Some(count)) => values_left += 2 * count,
+                (b'$' | b'=', Some(len)) => {
+                    let mut bulk = vec![0; len + 2];
+                    self.stream.read_exact(&mut bulk).await?;
+                    lines.push(String::from_utf8_lossy(&bulk[..len]).into());
+                }
+                _ => {}
+            }
+        }
+        Ok(lines.join(" "))
+    }
+
+    /// Reads without a buffer, which would swallow the next reply.
+    async fn read_line(&mut self) -> io::Result<String> {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\r\n") {
+            line.push(self.stream.read_u8().await?);
+        }
+        Ok(String::from_utf8_lossy(&line).trim_end().into())
     }
 }
 
