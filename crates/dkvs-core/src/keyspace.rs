@@ -115,6 +115,11 @@ impl RegisterName {
         Self { db, key: Bytes::new() }
     }
 
+    /// Whether this names a bundle, or one of its keys.
+    pub fn is_bundle(&self) -> bool {
+        matches!(self.keyspace(), Keyspace::Bundle(_))
+    }
+
     /// The keyspace that this name belongs to.
     pub fn keyspace(&self) -> Keyspace {
         Keyspace::stored(self.db)

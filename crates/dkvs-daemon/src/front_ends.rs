@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
+use dkvs_core::register::clocks::ReadTime;
 use dkvs_driver::absence::Absences;
 use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_driver::register::PageMemory;
@@ -68,7 +69,7 @@ pub(crate) struct OwnServer {
     pub(crate) metrics: Arc<dyn Source>,
     /// The cluster's time, as this server knows it. The two ends differ while two clocks disagree, and no third one
     /// answers.
-    pub(crate) earliest_clock: WallClock,
+    pub(crate) cluster_time: ReadTime,
     pub(crate) latest_clock: WallClock,
     /// The addresses of the other servers, as this server knows them.
     pub(crate) addresses: Addresses,
@@ -135,7 +136,7 @@ impl Setup {
         // Changes to registers get their timestamps from the cluster's clock. Servers would refuse changes dated by a
         // machine whose own clock is far ahead.
         client.driver().set_wall_clock(first.latest_clock);
-        client.driver().set_earliest_clock(first.earliest_clock);
+        client.driver().set_cluster_time(first.cluster_time);
         Ok(client)
     }
 

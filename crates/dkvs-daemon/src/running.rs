@@ -188,7 +188,7 @@ impl Running {
             address: self.local_addr(),
             local: self.server.local().clone(),
             metrics: self.server.metrics().clone(),
-            earliest_clock: self.server.earliest_clock(),
+            cluster_time: self.server.cluster_time(),
             latest_clock: self.server.cluster_clock(),
             addresses: self.addresses.clone(),
         }

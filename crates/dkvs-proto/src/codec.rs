@@ -11,7 +11,7 @@ use bincode::enc::write::{SizeWriter, Writer};
 use bincode::error::EncodeError;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::BODY_LEN_MAX;
+use crate::limits::{BODY_LEN_MAX, FRAME_LEN_MAX};
 
 /// Why a body could not be decoded. The message is dropped and counted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -119,7 +119,22 @@ pub fn to_vec<T: Serialize>(message: &T) -> Vec<u8> {
 /// # Errors
 /// [`CodecError`] for anything else.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (message, read) = bincode::serde::borrow_decode_from_slice(bytes, config())
+    decode_with(bytes, config())
+}
+
+/// Like [`decode`], for a relayed command or reply, which may take many messages.
+///
+/// # Errors
+/// As for [`decode`].
+pub fn decode_frame<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
+    decode_with(bytes, bincode::config::standard().with_limit::<FRAME_LEN_MAX>())
+}
+
+fn decode_with<'a, T: Deserialize<'a>>(
+    bytes: &'a [u8],
+    config: impl bincode::config::Config,
+) -> Result<T, CodecError> {
+    let (message, read) = bincode::serde::borrow_decode_from_slice(bytes, config)
         .map_err(|error| CodecError::Malformed(error.to_string()))?;
     if read == bytes.len() { Ok(message) } else { Err(CodecError::Trailing(bytes.len() - read)) }
 }

@@ -21,6 +21,9 @@ pub const BODY_LEN_MAX: usize = 4 * RECORD_LEN_MAX;
 /// connection of its own, so that it holds up no others.
 pub const LINK_BODY_LEN_MAX: usize = 320 << 10;
 
+/// Longest command or reply that one front end relays to another, in bytes. It travels in many messages.
+pub const FRAME_LEN_MAX: usize = 1 << 31;
+
 /// Most elements of a list in a message. One byte on the wire can take dozens in memory, so the body limit alone does
 /// not bound a decoder's memory.
 pub const LIST_LEN_MAX: usize = 65_536;

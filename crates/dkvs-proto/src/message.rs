@@ -19,6 +19,7 @@ pub mod range;
 pub mod reap;
 pub mod refused;
 pub mod register;
+pub mod relay;
 pub mod repair;
 pub mod replica;
 pub mod run;

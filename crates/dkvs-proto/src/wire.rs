@@ -125,6 +125,20 @@ pub mod keys {
     }
 }
 
+/// Lists of any number of byte strings, for the words of a relayed command.
+pub mod words {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer};
+
+    use super::Key;
+    pub use super::keys::serialize;
+
+    /// Reads the field.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
+        Ok(Vec::deserialize(from)?.into_iter().map(|Key(word)| word).collect())
+    }
+}
+
 /// Optional byte strings.
 pub mod optional_key {
     use bytes::Bytes;

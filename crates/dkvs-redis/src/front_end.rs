@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dkvs::Client;
 use dkvs::register::BUNDLES;
+use dkvs::{Client, ServerName};
 use dkvs_commands::glob;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_driver::absence::Absences;
 use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_metrics::Budget;
@@ -21,7 +22,8 @@ use dkvs_transaction::backpressure::Backpressure;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::workers::Workers;
 use dkvs_transaction::{BundleSizes, Transactions, machine};
-use tokio::time::Instant;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
 
 use crate::address::Address;
 use crate::clients::Clients;
@@ -43,6 +45,9 @@ use crate::tracking::Tracking;
 /// How long an operation may take while its servers are slow but still respond.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
 
+/// How long a client that asks for the master waits for the writer to answer.
+const WRITER_SEARCH_MAX: Duration = Duration::from_millis(100);
+
 #[derive(Clone)]
 pub(crate) struct FrontEnd {
     pub(crate) cluster: Client,
@@ -60,6 +65,8 @@ pub(crate) struct FrontEnd {
     pub(crate) peers: Arc<Peers>,
     /// The address that the other front ends are told. An empty host stands for that of the server.
     pub(crate) address: Arc<OnceLock<Address>>,
+    /// The server of database 0's writer, when a client has last asked for the master. `None` unless it is another one.
+    pub(crate) other_writer: Arc<Mutex<Option<ServerName>>>,
     pub(crate) drain: Arc<Drain>,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) monitors: Arc<Monitors>,
@@ -114,7 +121,7 @@ impl FrontEnd {
             BundleSizes::new(config.eviction.clone()),
             Arc::new(audience),
         ));
-        let registers = Arc::new(Registers::new(cluster.driver().clone(), transactions, tracking.clone()));
+        let registers = Arc::new(Registers::new(cluster.driver().clone(), transactions));
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
             writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),
@@ -131,6 +138,7 @@ impl FrontEnd {
             tracking,
             peers,
             address: Arc::default(),
+            other_writer: Arc::default(),
             drain: Arc::default(),
             slow_log: Arc::new(SlowLog::new()),
             monitors: Monitors::new(),
@@ -223,6 +231,23 @@ impl FrontEnd {
     /// Counts a connection whose writes were dropped, because its client has closed it during an absence.
     pub(crate) fn note_late_writes(&self) {
         self.late_writes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The stored number of the bundle whose writer is the master of Sentinel and cluster clients.
+    pub(crate) fn first_bundle(&self) -> u8 {
+        if let Some(Keyspace::Bundle(db)) = self.databases.keyspace(0) { db } else { BUNDLES.start }
+    }
+
+    /// Renews [`other_writer`](Self::other_writer).
+    pub(crate) async fn find_writer(&self) {
+        let transactions = &self.registers.transactions;
+        let db = self.first_bundle();
+        let found = if transactions.is_writer(db) || self.peers.all().is_empty() {
+            None
+        } else {
+            timeout(WRITER_SEARCH_MAX, transactions.other_writer(db)).await.ok().flatten()
+        };
+        *self.other_writer.lock() = found;
     }
 
     pub(crate) fn absences(&self) -> &Arc<Absences> {

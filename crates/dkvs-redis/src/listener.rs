@@ -9,6 +9,7 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs_net::threads::{Thread, Threads};
 use dkvs_proto::message::refused::RefusalReason;
+use dkvs_transaction::Transactions;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -88,6 +89,15 @@ fn serve_tcp(
     serve_all(accepted.boxed(), bound, front_end, others, stop)
 }
 
+/// Ends the tasks of the bundles, however the front end ends.
+struct StopOnDrop(Arc<Transactions>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
 /// A new connection.
 pub(crate) struct Accepted {
     pub(crate) stream: Transport,
@@ -136,6 +146,7 @@ async fn run(
     let front_end = Arc::new(front_end);
     // The background tasks end when this set is dropped.
     let mut background = JoinSet::new();
+    let _stops_bundles = StopOnDrop(front_end.registers.transactions.clone());
     let following = front_end.clone();
     background.spawn(async move {
         following
@@ -143,10 +154,9 @@ async fn run(
             .follow(|| following.config.inbox.are_all_ready(), || drop(following.peers.follow_ring()))
             .await;
     });
-    background.spawn(front_end.registers.transactions.clone().purge_in_background());
-    background.spawn(front_end.registers.transactions.clone().evict_in_background());
-    background.spawn(front_end.registers.clone().follow_tracked_keys());
-    background.spawn(front_end.registers.clone().follow_for_broadcasts());
+    let mut purges = JoinSet::new();
+    purges.spawn(front_end.registers.transactions.clone().purge_in_background());
+    purges.spawn(front_end.registers.transactions.clone().evict_in_background());
     background.spawn(front_end.tracking.clone().run());
     background.spawn(front_end.peers.clone().announce_held_up());
     background.spawn(front_end.peers.clone().doubt_after_pauses());
@@ -207,6 +217,9 @@ async fn run(
         // Connections that are left are closed when the set is dropped.
         let _ = timeout(STOP_GRACE / 2, ended).await;
     }
+    // A purge would make this front end the writer again.
+    purges.abort_all();
+    front_end.registers.transactions.hand_over().await;
     front_end.peers.say_farewell().await;
 }
 

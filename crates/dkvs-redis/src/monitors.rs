@@ -16,6 +16,7 @@ use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::machine::time;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::clients::Client;
 use crate::invalidations::Notice;
@@ -64,6 +65,14 @@ struct Attempt {
     result: Option<Result<(), Failure>>,
 }
 
+/// An [`Attempt`] on its way from a bundle's writer to the script's own front end.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TranscriptReport {
+    commands: Vec<String>,
+    is_cut: bool,
+    result: Option<Result<(), Failure>>,
+}
+
 impl Monitors {
     pub(crate) fn new() -> Arc<Self> {
         let undelivered = Budget::new(memory::share(Share::Messages));
@@ -85,8 +94,11 @@ impl Monitors {
 
     /// A transcript for a script that begins now. `None` while nobody monitors.
     pub(crate) fn transcript(&self) -> Option<Box<Transcript>> {
-        self.has_any()
-            .then(|| Box::new(Transcript { attempt: Mutex::default(), budget: self.transcribed.clone() }))
+        self.has_any().then(|| self.new_transcript())
+    }
+
+    pub(crate) fn new_transcript(&self) -> Box<Transcript> {
+        Box::new(Transcript { attempt: Mutex::default(), budget: self.transcribed.clone() })
     }
 
     /// Shows a command if it has run, and then those that it has called. As in Redis, administrative ones are left out.
@@ -145,11 +157,20 @@ impl Transcript {
         if attempt.is_cut || is_forbidden || !has_run(failure) {
             return;
         }
-        let command = quoted(name, words);
-        match self.budget.try_take(LINE_OVERHEAD_LEN + command.len()) {
-            Some(permit) => attempt.commands.push((command, permit)),
-            None => attempt.is_cut = true,
-        }
+        attempt.add(quoted(name, words), &self.budget);
+    }
+
+    pub(crate) fn report(&self) -> TranscriptReport {
+        let Attempt { commands, is_cut, result } = &*self.attempt.lock();
+        let commands = commands.iter().map(|(command, _)| command.clone()).collect();
+        TranscriptReport { commands, is_cut: *is_cut, result: result.clone() }
+    }
+
+    pub(crate) fn absorb(&self, TranscriptReport { commands, is_cut, result }: TranscriptReport) {
+        let mut attempt = Attempt { result, ..Attempt::default() };
+        commands.into_iter().for_each(|command| attempt.add(command, &self.budget));
+        attempt.is_cut |= is_cut;
+        *self.attempt.lock() = attempt;
     }
 
     pub(crate) fn end_attempt(&self, answer: &Result<Reply, Failure>) {
@@ -161,6 +182,15 @@ impl Transcript {
         let attempt = std::mem::take(&mut *self.attempt.lock());
         let has_counted = attempt.result.as_ref()?.as_ref().err() == failure;
         has_counted.then_some(attempt)
+    }
+}
+
+impl Attempt {
+    fn add(&mut self, command: String, budget: &Budget) {
+        match budget.try_take(LINE_OVERHEAD_LEN + command.len()).filter(|_| !self.is_cut) {
+            Some(permit) => self.commands.push((command, permit)),
+            None => self.is_cut = true,
+        }
     }
 }
 

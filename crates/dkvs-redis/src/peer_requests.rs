@@ -3,22 +3,16 @@
 
 use std::sync::Arc;
 
-use dkvs_proto::codec;
 use dkvs_proto::message::channels::{ChannelAsk, Team};
-use dkvs_proto::message::front_end::{ForwardOutcome, ForwardedBatch, FrontEndAnswer, FrontEndAsk};
-use dkvs_transaction::jobs::Procedure;
+use dkvs_proto::message::front_end::{ForwardOutcome, FrontEndAnswer, FrontEndAsk};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 
 use crate::address::Address;
-use crate::commands::call::Call;
-use crate::commands::forwarding::ForwardedProcedure;
-use crate::commands::handlers::scripting::cache_script;
-use crate::commands::lookup::checked;
 use crate::front_end::FrontEnd;
 use crate::peers::answers::{answer_channels, answer_interest, answer_subscribed};
 use crate::peers::older;
-use crate::scripts::Invocation;
+use crate::scripts::relayed::Decoder;
 
 /// Answers requests until the future is dropped. An empty host in `address` means the server's host.
 pub(crate) async fn serve(front_end: Arc<FrontEnd>, address: Address) {
@@ -51,11 +45,12 @@ fn answer(
         FrontEndAsk::Topics(pattern) => {
             return answer_channels(peers, ChannelAsk::Topics(Team::UNLIMITED, pattern));
         }
-        FrontEndAsk::Forward(batch) => {
-            return Either::Right(
-                run_forwarded(front_end.clone(), batch).map(FrontEndAnswer::Forwarded).boxed(),
-            );
+        FrontEndAsk::Relay(call) => {
+            let decoder = || Box::new(Decoder::new(front_end)) as _;
+            let answer = front_end.registers.transactions.answer_relay(*call, &decoder);
+            return Either::Right(answer.map(FrontEndAnswer::Relayed).boxed());
         }
+        FrontEndAsk::Forward(_) => FrontEndAnswer::Forwarded(ForwardOutcome::Refused),
         FrontEndAsk::Scripts { last_flush, ask } => {
             FrontEndAnswer::Scripts(front_end.scripts.answer(last_flush, ask))
         }
@@ -71,27 +66,5 @@ fn answer(
         FrontEndAsk::Address => FrontEndAnswer::Address { host: address.host.clone(), port: address.port },
         FrontEndAsk::Interest(server) => answer_interest(peers, &server),
         FrontEndAsk::Subscribed(server) => answer_subscribed(peers, &server),
-    })
-}
-
-/// Runs another front end's transactions.
-async fn run_forwarded(front_end: Arc<FrontEnd>, batch: Box<ForwardedBatch>) -> ForwardOutcome {
-    for source in &batch.scripts {
-        if cache_script(&front_end, source).await.is_err() {
-            return ForwardOutcome::Refused;
-        }
-    }
-    front_end.registers.transactions.run_forwarded(&batch, |bytes| decode(&front_end, bytes)).await
-}
-
-fn decode(front_end: &FrontEnd, bytes: &[u8]) -> Option<Arc<dyn Procedure>> {
-    Some(match codec::decode(bytes).ok()? {
-        ForwardedProcedure::Call(words, context) => {
-            words.first()?;
-            Arc::new(Call::forwarded(checked(&words).ok()?, words, context))
-        }
-        ForwardedProcedure::Script { sha, call } => {
-            Arc::new(Invocation::new(front_end, front_end.scripts.cache.get(sha.as_bytes())?, call))
-        }
     })
 }

@@ -23,7 +23,7 @@ use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::command_stats::CommandStats;
-use crate::commands::forwarding::ScriptCall;
+use crate::commands::relayed::ScriptCall;
 use crate::commands::table;
 use crate::config::Config;
 pub use crate::connection::transport::ByteStream;

@@ -3,27 +3,25 @@
 
 use std::cell::Cell;
 
-use dkvs_proto::limits::LIST_LEN_MAX;
-use dkvs_proto::wire;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-const DEPTH_MAX: usize = 16;
+/// It lies above the nesting of any script's reply.
+const DEPTH_MAX: usize = 300;
 
-const TOO_LARGE: &str = "a reply is too deep or too long";
+const TOO_DEEP: &str = "a reply is nested too deeply";
 
 thread_local! {
     static DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
 pub(crate) fn serialize<S: Serializer, T: Serialize>(list: &[T], to: S) -> Result<S::Ok, S::Error> {
-    let written = if list.len() <= LIST_LEN_MAX { descend(|| wire::list::serialize(list, to)) } else { None };
-    written.unwrap_or_else(|| Err(ser::Error::custom(TOO_LARGE)))
+    descend(|| list.serialize(to)).unwrap_or_else(|| Err(ser::Error::custom(TOO_DEEP)))
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     from: D,
 ) -> Result<Vec<T>, D::Error> {
-    descend(|| wire::list::deserialize(from)).unwrap_or_else(|| Err(de::Error::custom(TOO_LARGE)))
+    descend(|| Vec::deserialize(from)).unwrap_or_else(|| Err(de::Error::custom(TOO_DEEP)))
 }
 
 /// Runs `work` one level deeper. `None` at the limit.

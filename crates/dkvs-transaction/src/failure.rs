@@ -229,6 +229,11 @@ impl Failure {
         )
     }
 
+    /// Whether servers have not answered.
+    pub fn is_outage(&self) -> bool {
+        matches!(self.kind, FailureKind::Unavailable | FailureKind::Unknown)
+    }
+
     /// Whether the command hit a limit of DKVS: a size, an amount of work, or one key per step outside a bundle.
     /// Programs that were written for Redis do not expect such an error, so it rolls back their whole script or
     /// transaction.

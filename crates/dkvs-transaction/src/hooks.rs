@@ -1,71 +1,81 @@
 //! All that transactions need from the front end above them, which alone knows its clients and its peers.
 
+use bytes::Bytes;
+use dkvs_commands::transaction::Note;
+use dkvs_core::ring::servers::ServerName;
+use futures::future::BoxFuture;
 use std::any::Any;
 use std::sync::Arc;
 
-use dkvs_commands::transaction::Note;
-use dkvs_core::ring::servers::ServerName;
-use dkvs_proto::page::PageId;
-use futures::future::BoxFuture;
-
-use crate::jobs::Transaction;
+use crate::jobs::Procedure;
 use crate::tracked::Tracked;
 
-/// The calls from transactions to their front end. `db` is the database of the transactions' register.
+/// The calls from transactions to their front end. `db` is the stored number of a bundle.
 pub trait Hooks: Send + Sync {
-    /// Whether clients cache keys of the database, so that a batch must note its writes.
+    /// Whether clients of this front end cache keys of the bundle, so that it must learn of all writes.
     fn has_tracked_keys(&self, db: u8) -> bool;
 
-    /// Tells that a batch with these notes is about to be committed.
-    fn before_commit(&self, db: u8, notes: Notes<'_>);
+    /// Updates the keys that clients cache. It is called before any reply that the notes belong to.
+    fn track<'a>(&'a self, db: u8, notes: Notes<'a>) -> BoxFuture<'a, ()>;
 
-    /// Tells that this commit has failed, or that its outcome is unknown.
-    fn after_failed_commit(&self, db: u8, notes: Notes<'_>);
+    /// Tells that a command has its reply, although the keys that it has read are unknown.
+    fn lose_reads(&self, command: &dyn Tracked);
 
-    /// Acts on the notes of a batch, before any of its clients gets a reply.
-    fn announce<'a>(&'a self, db: u8, notes: Notes<'a>, status: CommitStatus) -> BoxFuture<'a, ()>;
+    /// Publishes the keyspace events of a decided commit. `term_version` is the version with which the writer's term has
+    /// begun, if there is one.
+    fn publish_events<'a>(
+        &'a self,
+        db: u8,
+        term_version: Option<u64>,
+        notes: &'a [Note],
+    ) -> BoxFuture<'a, ()>;
+
+    /// Tells the subscribers of these events that they may have missed some.
+    fn lose_events(&self, db: u8, notes: &[Note]);
 
     /// Counts the keys that a purge has evicted.
     fn count_evicted(&self, keys: u64);
 
     /// The first of these servers whose front end takes clients, unless this front end comes before it.
     fn first_among(&self, servers: &mut dyn Iterator<Item = &ServerName>) -> Option<ServerName>;
+
+    /// The server through which other front ends reach this one. Empty if none does.
+    fn own_name(&self) -> BoxFuture<'_, String>;
+
+    /// Whether this program relays to writers, and may become one. Otherwise it commits by itself.
+    fn takes_part(&self) -> bool;
 }
 
-/// How much of a batch has taken effect.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum CommitStatus {
-    /// All of it has taken effect.
-    Decided,
-    /// The batch's reads get their replies, but its deletions of expired keys were refused.
-    OnlyReads,
-    /// The batch's commit may take effect now, later or never.
-    Unknown,
+/// Makes the decoder for a new link.
+pub type NewDecoder<'a> = &'a dyn Fn() -> Box<dyn ProcedureDecoder>;
+
+/// Undoes [`Procedure::encode`] at the writer.
+pub trait ProcedureDecoder: Send {
+    /// Keeps the source of a script, which later procedures name by its hash.
+    fn add_script(&mut self, source: Bytes);
+
+    /// Drops all those sources.
+    fn forget_scripts(&mut self);
+
+    /// `None` if the bytes are malformed.
+    fn decode(&self, bytes: &[u8]) -> Option<Arc<dyn Procedure>>;
 }
 
-/// The keyspace events of a batch, and its reads and writes of keys that clients cache.
+/// The reads and writes of keys that clients cache, in their order.
 #[derive(Clone, Copy)]
 pub struct Notes<'a> {
-    /// The notes in their order. They name a transaction by its index in the batch.
+    /// The notes. Events among them mean nothing here.
     pub all: &'a [Note],
-    /// Set if the notes have all writes of the commit, and it leaves some keys.
-    pub roots: Option<Roots>,
-    pub(crate) transactions: &'a [Arc<Transaction>],
-}
-
-/// The roots of a bundle's tree around one commit. No two commits make the same root.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Roots {
-    /// `None` for an empty bundle.
-    pub before: Option<PageId>,
-    /// The root that the commit makes.
-    pub after: PageId,
+    pub(crate) find: &'a (dyn Fn(u64) -> Option<&'a dyn Tracked> + Sync),
 }
 
 impl<'a> Notes<'a> {
-    /// The command that came with the transaction at `index`, if its client has tracking.
-    pub fn tracked<T: Tracked>(self, index: usize) -> Option<&'a T> {
-        let tracked: &dyn Any = self.transactions[index].tracked.as_deref()?;
+    /// Says that any key may have been written.
+    pub(crate) const ALL_WRITTEN: Self = Self { all: &[Note::AllWritten], find: &|_| None };
+
+    /// The command that came with the transaction that a note names, if its client is here and has tracking.
+    pub fn tracked<T: Tracked>(self, transaction: u64) -> Option<&'a T> {
+        let tracked: &dyn Any = (self.find)(transaction)?;
         tracked.downcast_ref()
     }
 }

@@ -1,34 +1,40 @@
 //! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
-//! A register has one queue here, and one [attempt](dkvs_driver::attempt) under way. The queued transactions run in
-//! order on its working copy, as a batch, and share its commit. So many connections on a hot key neither conflict nor
-//! each wait for a sync.
+//! A register has one queue here. The queued transactions run in order on its working copy, as a batch, and share its
+//! commit. So many connections on a hot key neither conflict nor each wait for a sync.
+//!
+//! A bundle has one *writer*, the front end that runs all its transactions. Any other front end only relays them.
 //!
 //! ```text
-//!   queue ──> step ──> attempt: read, run, commit ──> repeat? ──┬──> reply
-//!     ^         ^──────────────────── read again ───────────────┤
-//!     └─────────── separate, become long, purge or wait ────────┘
+//!   origin: queue ──> relay ──┐                                  ┌──> relay ──> reply
+//!   writer: queue <───────────┴──> step: run, seal, commit ──────┴──> reply
+//!             ^                      │
+//!             └──────────────────────┘  after a failure: read again, separate, become long, purge or wait
 //! ```
 //!
-//! | a script is | in |
+//! | a transaction is | in |
 //! |---|---|
-//! | queued | `queue/`, as one of the [`jobs`] of a transaction |
-//! | forwarded | `forwarding/`, if several front ends write its bundle at once |
-//! | run | `step/run.rs`, as part of a batch (`batch.rs`), perhaps early (`step/ahead.rs`), or alone (`long_step/`) |
-//! | committed | `step/commit.rs`, through the attempt; `step/undecided.rs` if the outcome is unknown |
+//! | queued | `queue/serve.rs`, with its [`jobs`] |
+//! | sent to the writer, if that is elsewhere | `relay/origin.rs`, and received in `relay/link.rs` |
+//! | run | `batch/mod.rs`, on the thread that `step/run.rs` chooses, or alone in `long_step/` |
+//! | kept, if it blocks | `writer/waiters.rs` |
+//! | committed and answered | `step/commit.rs`; `step/undecided.rs` if the outcome is unknown |
 //! | repeated | `step/mod.rs`, as the table in `step/repeat.rs` decides |
 //!
-//! The Redis front end calls [`Transactions`], and is called back through its [`hooks`].
-//! [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
+//! `writer/mod.rs` says how a front end becomes the writer, and `relay/mod.rs` how a command counts once when the
+//! writer changes. The Redis front end calls [`Transactions`], and is called back through its [`hooks`].
+//! [`dkvs_commands::transaction`] follows one script through a page miss and its commit.
 
 // The life of a transaction.
 mod batch;
-mod forwarding;
 pub mod jobs;
 mod long_step;
+mod patience;
 mod purge;
 mod queue;
+mod relay;
 mod step;
+mod writer;
 
 // What the front end supplies.
 pub mod hooks;
@@ -48,17 +54,17 @@ use std::time::Duration;
 use dkvs_driver::Driver;
 use dkvs_driver::register::PageMemory;
 use dkvs_metrics::LenEstimate;
-use parking_lot::Mutex;
 
 use self::backpressure::Backpressure;
-use self::forwarding::Routes;
+
 use self::hooks::Hooks;
 pub use self::long_step::LongSteps;
 use self::machine::work_queue::WorkQueue;
 use self::machine::workers::Workers;
+pub use self::patience::Wait;
 pub use self::purge::eviction::{BundleLen, BundleSizes};
 use self::queue::Arrivals;
-use self::step::forecasts::Forecasts;
+use self::writer::{Bundles, Mailbox};
 
 /// The pause before a commit is retried. Some failures return at once, and would cause a busy loop.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -73,8 +79,7 @@ pub struct Transactions {
     /// The long steps of all threads.
     pub long_steps: Arc<LongSteps>,
     arrivals: Arc<Arrivals>,
-    forecasts: Arc<Mutex<Forecasts>>,
-    routes: Arc<Routes>,
+    bundles: Arc<Bundles>,
     page_memory: PageMemory,
     bundle_sizes: Arc<BundleSizes>,
     hooks: Arc<dyn Hooks>,
@@ -101,8 +106,7 @@ impl Transactions {
             work_queue: WorkQueue::new(workers),
             long_steps: Arc::new(LongSteps::new(machine::step_limits())),
             arrivals: Arc::default(),
-            forecasts: Arc::default(),
-            routes: Arc::new(Routes::new(machine::random())),
+            bundles: Arc::new(Bundles::new()),
             page_memory,
             bundle_sizes,
             hooks,
@@ -116,8 +120,7 @@ impl Transactions {
         Arc::new(Self {
             long_steps: self.long_steps.clone(),
             arrivals: self.arrivals.clone(),
-            forecasts: self.forecasts.clone(),
-            routes: self.routes.clone(),
+            bundles: self.bundles.clone(),
             expired_keys: self.expired_keys.clone(),
             ..Self::new(
                 cluster,
@@ -128,5 +131,9 @@ impl Transactions {
                 self.hooks.clone(),
             )
         })
+    }
+
+    fn mailbox(&self, db: u8) -> &Arc<Mailbox> {
+        &self.bundles.mailboxes[usize::from(db)]
     }
 }

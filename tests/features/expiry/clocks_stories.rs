@@ -126,7 +126,7 @@ fn a_time_that_only_one_of_two_clocks_has_passed_ends_nothing() {
         sleep(LONG).await;
         let client = stage.client_with(ClientConfig::default());
         client.driver().set_wall_clock(stage.server('A').cluster_clock());
-        client.driver().set_earliest_clock(stage.server('A').earliest_clock());
+        client.driver().set_cluster_time(stage.server('A').cluster_time());
         let mut redis = Redis::start(&client).await;
         let soon_s = wall_ms() / 1_000 + 600;
         for db in [100, 101, 16] {

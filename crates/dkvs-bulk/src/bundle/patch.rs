@@ -3,13 +3,14 @@
 //! This process then acts as a front end without clients. Each batch of keys is a transaction, and a large one a long
 //! step. The patches of an import keep its [seal](super::seal), and fail once that is broken.
 
+use std::future::ready;
 use std::iter::from_fn;
 use std::sync::Arc;
 
 use dkvs::register::Value;
 use dkvs::{Bytes, ServerName};
 use dkvs_commands::Event;
-use dkvs_commands::transaction::WorkingCopy;
+use dkvs_commands::transaction::{Note, WorkingCopy};
 use dkvs_core::eviction::Eviction;
 use dkvs_core::keyspace::RegisterName;
 use dkvs_core::numbering;
@@ -18,8 +19,10 @@ use dkvs_metrics::Budget;
 use dkvs_resp::Reply;
 use dkvs_transaction::backpressure::{BYTES_MAX, Backpressure};
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::hooks::{CommitStatus, Hooks, Notes};
-use dkvs_transaction::jobs::{Job, Procedure, Returned, Watched};
+use dkvs_transaction::hooks::{Hooks, Notes};
+use dkvs_transaction::jobs::watched::Watched;
+use dkvs_transaction::jobs::{Job, Procedure, Returned};
+use dkvs_transaction::tracked::Tracked;
 use dkvs_transaction::{BundleSizes, Transactions};
 use futures::future::BoxFuture;
 
@@ -206,18 +209,30 @@ impl Procedure for Batch {
     }
 }
 
-/// The front ends of the servers learn of the changed keys from the bundle, as they do after each other's writes.
+/// A bundle's writer notices the patch by the bundle's version.
 impl Hooks for NoClients {
     fn has_tracked_keys(&self, _: u8) -> bool {
         false
     }
 
-    fn before_commit(&self, _: u8, _: Notes<'_>) {}
+    fn track<'a>(&'a self, _: u8, _: Notes<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(ready(()))
+    }
 
-    fn after_failed_commit(&self, _: u8, _: Notes<'_>) {}
+    fn lose_reads(&self, _: &dyn Tracked) {}
 
-    fn announce<'a>(&'a self, _: u8, _: Notes<'a>, _: CommitStatus) -> BoxFuture<'a, ()> {
-        Box::pin(std::future::ready(()))
+    fn publish_events<'a>(&'a self, _: u8, _: Option<u64>, _: &'a [Note]) -> BoxFuture<'a, ()> {
+        Box::pin(ready(()))
+    }
+
+    fn lose_events(&self, _: u8, _: &[Note]) {}
+
+    fn own_name(&self) -> BoxFuture<'_, String> {
+        Box::pin(ready(String::new()))
+    }
+
+    fn takes_part(&self) -> bool {
+        false
     }
 
     fn count_evicted(&self, _: u64) {}

@@ -16,7 +16,7 @@ impl Dispatcher {
         let Some(front_end) = &self.status.config.front_end else {
             return reply.send(ClientAnswer::FrontEnd(FrontEndAnswer::Absent));
         };
-        // Refuse a publish or a batch that is late or may be a duplicate. If its lease has ended, it could arrive after
+        // Refuse a publish or a relay that is late or may be a duplicate. If its lease has ended, it could arrive after
         // a later one of the same sender. And none may take effect twice.
         if !ask.is_idempotent() && (!lease.holds() || reply.may_be_repeated()) {
             return reply.send(NOT_DONE);

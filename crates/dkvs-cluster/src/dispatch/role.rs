@@ -39,6 +39,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | FrontEndAsk::KillScript(_)
             | FrontEndAsk::HeldUp(_)
             | FrontEndAsk::Forward(_)
+            | FrontEndAsk::Relay(_)
             | FrontEndAsk::Scripts { .. },
         )) => Role::Admin,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::register::clocks::ReadTime;
 use dkvs_net::{LocalServer, Socket};
 use dkvs_replica::{ReplicaError, WallClock};
 use dkvs_storage::{DynStore, Start, StoreError};
@@ -114,10 +115,10 @@ impl Hosted {
         self.metrics.clock.as_wall_clock()
     }
 
-    /// See [`Server::earliest_clock`].
+    /// See [`Server::cluster_time`].
     #[must_use]
-    pub fn earliest_clock(&self) -> WallClock {
-        self.metrics.clock.as_earliest_clock()
+    pub fn cluster_time(&self) -> ReadTime {
+        self.metrics.clock.as_time()
     }
 
     /// Runs `work` with the server, on its thread. `None` when that thread has ended.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::membership::view::View;
+use dkvs_core::register::clocks::ReadTime;
 use dkvs_metrics::Level;
 use dkvs_net::{DynSocket, Socket};
 use dkvs_proto::message::Refusal;
@@ -214,10 +215,10 @@ impl Server {
         self.metrics().clock.as_wall_clock()
     }
 
-    /// Like [`Self::cluster_clock`], but the earlier time if two clocks disagree.
+    /// Like [`Self::cluster_clock`], with all that the server knows of the time.
     #[must_use]
-    pub fn earliest_clock(&self) -> WallClock {
-        self.metrics().clock.as_earliest_clock()
+    pub fn cluster_time(&self) -> ReadTime {
+        self.metrics().clock.as_time()
     }
 
     /// The newest view that this server knows, and whether it serves in it.

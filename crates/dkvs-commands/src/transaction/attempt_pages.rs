@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Page, PageId, PageIds, total_len};
+use dkvs_proto::page::{DIRECTORY_LEVEL, Page, PageId, PageIds, total_len};
 
 use super::attempt_source::{AttemptSource, Delivery};
 use crate::collections::bundle::log::Log;
@@ -55,7 +55,7 @@ pub struct AttemptPages {
     pub(super) ids: PageIds,
     pub(super) limits: PageLimits,
     /// The pages that the attempt has read. Its page commit needs them again, whatever the cache evicts.
-    read: RefCell<PageMap>,
+    pub(super) read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the attempt is over budget.
     work_left: Cell<Option<usize>>,
     pub(super) size_limits: SizeLimits,
@@ -81,27 +81,20 @@ impl AttemptPages {
         }
     }
 
-    /// Adds the pages of an undecided commit, for an attempt that builds on it.
-    #[must_use]
-    pub fn with_new_pages(mut self, pages: &[Page]) -> Self {
-        Arc::make_mut(&mut self.fetched.pages).extend(pages.iter().map(|page| (page.id(), page.clone())));
-        self
-    }
-
     /// Lets attempts on the bundle `db` share the work of folding its log.
     #[must_use]
     pub fn with_logs(self, logs: LogCache, db: u8) -> Self {
         Self { logs: Some((logs, db)), ..self }
     }
 
-    /// The log of the bundle with this root, if it has one.
+    /// The log of the bundle with this head, if it has one.
     pub(super) fn open_log(
         &self,
-        root: Option<Child>,
+        head: Option<&Page>,
         pager: &Pager<'_>,
     ) -> Result<Option<Log>, CommandError> {
         let (logs, db) = self.logs.clone().unwrap_or_default();
-        logs.open(db, root, pager)
+        logs.open(db, head, pager)
     }
 
     /// Gives an attempt on an event loop a budget of work, in bytes of pages.
@@ -125,10 +118,10 @@ impl AttemptPages {
         Self { size_limits: long_attempt.size_limits(), long_attempt: Some(long_attempt), ..self }
     }
 
-    /// Whether the attempt has exceeded its work budget. Its result must then be discarded.
+    /// The rest of the work budget. `None` once the attempt has exceeded it: pages then seem to be missing.
     #[must_use]
-    pub fn is_over_budget(&self) -> bool {
-        self.work_left.get().is_none()
+    pub fn work_left(&self) -> Option<usize> {
+        self.work_left.get()
     }
 
     /// Whether an earlier attempt has missed pages in the cache.
@@ -185,7 +178,7 @@ impl PageSource for AttemptPages {
 
     fn try_spend(&self, len: usize) -> bool {
         self.work_left.update(|left| left?.checked_sub(len));
-        !self.is_over_budget()
+        self.work_left().is_some()
     }
 }
 

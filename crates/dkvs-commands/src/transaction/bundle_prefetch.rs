@@ -2,8 +2,6 @@
 //! request names the transaction's keys and commands, and the owner also sends the pages that those need. Without
 //! hints, each level of each tree would cost a page miss, and so another attempt.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
@@ -21,14 +19,10 @@ use crate::slot::Slot;
 use crate::strings::StringCommand;
 use crate::tree::{PageSource, Pager};
 
-/// Limit on the prefetched bytes of pages that other front ends have written. Their lower levels may be of no use to
-/// this front end.
-const YOUNGER_LEN_MAX: usize = 128 << 10;
-
 /// One prefetch hint. Owners of other versions decode these, so new variants go at the end.
 #[derive(Serialize, Deserialize)]
 enum PrefetchItem {
-    /// The pages that were made after this time.
+    /// Only a front end of protocol 19 sends this hint, and it is ignored.
     Younger(WallMs),
     /// The pages that are needed to delete the keys that have expired by this time.
     Due(WallMs),
@@ -39,7 +33,7 @@ enum PrefetchItem {
 }
 
 /// Encoded items, as many as fit a request.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct BundlePrefetch {
     encoded: Vec<Bytes>,
     len: usize,
@@ -75,51 +69,31 @@ impl BundlePrefetch {
     }
 }
 
-/// Asks for the pages of a bundle that were made after the `known` root. A page's time comes from the clock of the
-/// machine that made it, so clock skew may leave some out.
-#[must_use]
-pub fn younger_pages(snapshot: &Value, root: PageId, known: PageId) -> Miss {
-    let mut prefetch = BundlePrefetch::default();
-    prefetch.offer(&PrefetchItem::Younger(known.made_at()));
-    prefetch.into_miss(Some(snapshot.clone()), vec![root])
-}
-
 /// Reads the pages that the items of a [`BundlePrefetch`] name, at an owner.
 pub(super) fn prefetch_bundle(root: Child, items: &[Bytes], source: &dyn PageSource, pager: &Pager<'_>) {
-    let directory = directory_below(root, source).map(|root| Directory::new(root, pager));
+    let Some(root) = directory_below(root, source) else { return };
+    let directory = Directory::new(root, pager);
     for item in items.iter().filter_map(|item| codec::decode(item).ok()) {
         if !pager.missing.borrow().is_empty() || pager.is_stopped() || pager.is_full() {
             return;
         }
-        match (item, &directory) {
-            (PrefetchItem::Younger(time), _) => read_younger(root.id, time, pager),
-            (_, None) => {}
-            (PrefetchItem::Due(time), Some(directory)) => {
+        match item {
+            PrefetchItem::Younger(_) => {}
+            PrefetchItem::Due(time) => {
                 directory.first_due(Timeline::Values, time, 1);
                 directory.first_due(Timeline::Placeholders, time, 1);
             }
-            (PrefetchItem::Key(name), Some(directory)) => {
+            PrefetchItem::Key(name) => {
                 if let Some(key) =
                     directory.look_up(&name).ok().flatten().and_then(|record| record.expiry_key())
                 {
                     directory.find(key, &name);
                 }
             }
-            (PrefetchItem::Command(name, command), Some(directory)) => {
+            PrefetchItem::Command(name, command) => {
                 let value = directory.look_up(&name).ok().flatten().map(|record| record.value);
                 read_paths(&command, &mut Slot::new(value, 0), pager);
             }
         }
-    }
-}
-
-fn read_younger(root: PageId, time: WallMs, pager: &Pager<'_>) {
-    let mut open = VecDeque::from([root]);
-    let mut len = 0;
-    while len < YOUNGER_LEN_MAX
-        && let Some(page) = open.pop_front().and_then(|id| pager.read(id))
-    {
-        len += page.bytes().len();
-        open.extend(page.children().map(|child| child.id).filter(|id| id.made_at() > time));
     }
 }

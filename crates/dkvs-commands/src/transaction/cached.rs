@@ -2,13 +2,10 @@
 
 use std::cell::Cell;
 
-use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds};
 
 use super::miss::{Miss, Prefetch, read_ahead};
-use crate::collections::bundle::directory::look_up_quickly;
-use crate::collections::bundle::log::cache::LogCache;
 use crate::command::Command;
 use crate::reply::Reply;
 use crate::slot::Slot;
@@ -61,36 +58,6 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
     }
     // An error may be caused by these narrow limits, so only an owner may report one.
     if matches!(reply, Reply::Error(_)) { CachedOutcome::OverBudget } else { CachedOutcome::Done(reply) }
-}
-
-/// Looks a key up in the bundle `db`, whose register has this value. `None` if a transaction has to do that. The key's
-/// value may have expired.
-#[must_use]
-pub fn find_cached(
-    name: &[u8],
-    db: u8,
-    bundle: Option<&Value>,
-    pages: &PageCache,
-    logs: &LogCache,
-) -> Option<Option<Value>> {
-    if name.len() > KEY_LEN_MAX {
-        return None;
-    }
-    let Some(bundle) = bundle else { return Some(None) };
-    let descriptor = Descriptor::of(bundle)?;
-    let look_up = |root| look_up_quickly(root, name, |_, id| pages.page(id));
-    let record = if descriptor.has_log() {
-        let source = LimitedCache { pages: Some(pages), work: Cell::new(0) };
-        let pager = Pager::new(&source, PageLimits::default(), PageIds::default());
-        let log = logs.open(db, Some(descriptor.root), &pager).ok()??;
-        match log.find(name) {
-            Some(key) => key.record,
-            None => log.directory().map_or(Some(None), look_up)?,
-        }
-    } else {
-        look_up(descriptor.root)?
-    };
-    Some(record.filter(|record| !record.is_placeholder()).map(|record| record.value))
 }
 
 /// What to fetch for a command that has [missed](CachedOutcome::PageMiss) pages, and for later ones like it.

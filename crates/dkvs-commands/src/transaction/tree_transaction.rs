@@ -8,7 +8,7 @@
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
-use dkvs_proto::page::{Child, Descriptor, Page, PageId};
+use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::attempt_pages::AttemptPages;
@@ -22,23 +22,33 @@ use crate::events::Event;
 use crate::items::Items;
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, Fault, Pager, SizeLimits};
+use crate::tree::{CHANGE_LEN_MAX, Fault, PageLimits, PageMap, Pager, SizeLimits};
 
 /// An attempt drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
 const SCRATCH_LEN_PER_KEY: usize = 128;
 
 /// One attempt at a transaction.
-pub(super) struct TreeTransaction<'a> {
+pub struct TreeTransaction<'a> {
     pager: Pager<'a>,
     pages: &'a AttemptPages,
     /// The bytes of new pages that were left when they were last pruned.
     pruned_len: usize,
-    /// The value that the first command has found, and the commands that have missed a page.
-    prefetch: Option<Prefetch>,
+    /// The commands that have missed a page.
+    prefetch: Prefetch,
     has_last_missed: bool,
     /// After a page miss, the number of commands since the last one that missed a further page.
     since_miss: usize,
+}
+
+/// What a [`TreeTransaction`] keeps while it has no source of pages.
+#[derive(Clone)]
+pub struct SuspendedTree {
+    made: PageMap,
+    made_len: usize,
+    pruned_len: usize,
+    ids: PageIds,
+    read: PageMap,
 }
 
 /// What an attempt has done to a large collection.
@@ -57,19 +67,44 @@ impl<'a> TreeTransaction<'a> {
         let mut pager = Pager::new(pages.source(), pages.limits, pages.ids);
         pager.size_limits = pages.size_limits;
         pager.flat_string_len_max = pages.limits.flat_string_len_max(is_bundle);
-        Self { pager, pages, pruned_len: 0, prefetch: None, has_last_missed: false, since_miss: 0 }
+        Self {
+            pager,
+            pages,
+            pruned_len: 0,
+            prefetch: Prefetch::new(None),
+            has_last_missed: false,
+            since_miss: 0,
+        }
+    }
+
+    /// Continues on other pages. It has then missed none.
+    pub(super) fn resume(suspended: SuspendedTree, pages: &'a AttemptPages, is_bundle: bool) -> Self {
+        let SuspendedTree { made, made_len, pruned_len, ids, read } = suspended;
+        let tree = Self { pruned_len, ..Self::on(pages, is_bundle) };
+        tree.pager.made.replace(made);
+        tree.pager.made_len.set(made_len);
+        tree.pager.ids.set(ids);
+        pages.read.replace(read);
+        tree
+    }
+
+    pub(super) fn suspend(self) -> SuspendedTree {
+        SuspendedTree {
+            made: self.pager.made.take(),
+            made_len: self.made_len(),
+            pruned_len: self.pruned_len,
+            ids: self.pager.ids.get(),
+            read: self.pages.read.take(),
+        }
     }
 
     /// Like [`Command::run`], for any collection. After a page miss it replies as if the key were absent.
     pub(super) fn run(&mut self, command: &Command, slot: &mut Slot) -> Reply {
-        self.prefetch.get_or_insert_with(|| Prefetch::new(slot.value.clone()));
         let missed_before = self.missed();
         let reply = self.apply(command, slot);
         self.note_misses(missed_before, || Some(Descriptor::of(slot.value.as_ref()?)?.root));
-        if self.has_last_missed
-            && let Some(prefetch) = &mut self.prefetch
-        {
-            prefetch.offer(command);
+        if self.has_last_missed {
+            self.prefetch.offer(command);
             return command.run(&mut Slot::new(None, slot.now));
         }
         reply
@@ -91,6 +126,10 @@ impl<'a> TreeTransaction<'a> {
 
     pub(super) fn stream_event(&self) -> Option<Event> {
         self.pager.stream_event.get()
+    }
+
+    pub(super) fn page_limits(&self) -> PageLimits {
+        self.pages.limits
     }
 
     pub(super) fn limits(&self) -> &'a SizeLimits {
@@ -119,8 +158,9 @@ impl<'a> TreeTransaction<'a> {
         }
     }
 
+    /// Beyond its budget of work, an attempt gets no more pages, so that counts too.
     pub(super) fn has_missed(&self) -> bool {
-        self.missed() > 0
+        self.missed() > 0 || self.pages.work_left().is_none()
     }
 
     pub(super) fn is_over_budget_after_miss(&self) -> bool {
@@ -159,11 +199,13 @@ impl<'a> TreeTransaction<'a> {
         self.pruned_len
     }
 
-    pub(super) fn into_miss(mut self) -> Miss {
-        self.prefetch.take().unwrap_or_else(|| Prefetch::new(None)).into_miss(self.into_missing())
+    /// The missing pages of a register whose stored value is `snapshot`.
+    pub(super) fn take_miss(&mut self, snapshot: Option<Value>) -> Miss {
+        Prefetch { snapshot, commands: std::mem::take(&mut self.prefetch.commands) }
+            .into_miss(self.take_missing())
     }
 
-    pub(super) fn into_missing(self) -> Vec<PageId> {
+    pub(super) fn take_missing(&self) -> Vec<PageId> {
         self.pager.missing.take().into_iter().collect()
     }
 

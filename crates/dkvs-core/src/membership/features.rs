@@ -41,6 +41,9 @@ pub const REVOKED_NAMES_PROTOCOL: u16 = 20;
 /// The protocol in which an import can seal a bundle.
 pub const SEALS_PROTOCOL: u16 = 20;
 
+/// The protocol in which a bundle names its writer, and the other front ends relay to that.
+pub const WRITERS_PROTOCOL: u16 = 20;
+
 /// The protocol in which no server has quorum keys or registers in the Redis databases 0 to 15.
 pub const ONE_NUMBERING_PROTOCOL: u16 = 20;
 

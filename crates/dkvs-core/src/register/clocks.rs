@@ -43,6 +43,9 @@ pub struct Time {
     pub error_ms: i64,
 }
 
+/// Reads a server's [`Time`], on any thread.
+pub type ReadTime = std::sync::Arc<dyn Fn() -> Time + Send + Sync>;
+
 impl Time {
     /// Whether this is the server's own clock, which is steadier than a median.
     #[must_use]

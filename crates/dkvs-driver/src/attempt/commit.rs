@@ -4,16 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, StepKind};
-use dkvs_commands::tree::PageLimits;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::state::Stamp;
-use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::register::{Action, Effect};
-use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::forecast::{Forecast, SnapshotSource};
 use super::{HOLD_MS, OpenAttempt, RegisterTransaction, Reservation};
 use crate::error::Error;
 use crate::failure_reason::FailureReason;
@@ -27,7 +23,7 @@ const UNTIMED_ATTEMPTS: usize = 3;
 /// The request that stores the result of an attempt.
 pub(super) struct Commit {
     action: Action,
-    /// Whether the commit names pages that the proposer may lack: those of a guess, or of an upload.
+    /// Whether the commit names pages that the proposer may lack: those of an assumed snapshot, or of an upload.
     may_lack_pages: bool,
     /// The register keeps the commit in its list of changes for as long as this exists.
     _waiting: Option<PendingChange>,
@@ -54,7 +50,7 @@ impl RegisterTransaction {
                 StepKind::Long => self.start = Instant::now(),
             }
             if !slot.is_changed {
-                return Ok(self.end_unchanged(attempt).await);
+                return self.end_unchanged(attempt).await;
             }
             let effect = changes.effect;
             let mut command = changes.into_commit(&slot);
@@ -62,7 +58,11 @@ impl RegisterTransaction {
                 self.note_conflict(attempt, attempt_time);
                 return Ok(None);
             };
-            self.note_commit(&attempt, slot.value, &command, version);
+            if let Command::Graft(page_commit) = &command
+                && let Some(memory) = self.register.driver.registers().page_memory.get()
+            {
+                page_commit.update_cache(&memory.cache);
+            }
             Ok(Some(version))
         })
     }
@@ -81,57 +81,33 @@ impl RegisterTransaction {
             // fill.
             self.permit = None;
             self.start = Instant::now();
-            self.forecast = Forecast::default();
             self.send_commit(commit, false, None).await
         })
     }
 
-    /// Prepares the attempt after a conflict: it will reserve the register, and for longer than this attempt did.
+    /// Ends an attempt whose result is of no use, and releases its reservation.
+    pub async fn abandon(&mut self) {
+        if let Some(attempt) = self.attempt.take() {
+            self.release(&attempt).await;
+        }
+    }
+
+    /// Prepares the attempt after a conflict: it will reserve the register, and for longer than this attempt did. After
+    /// an assumed snapshot it only reads, because the client has probably lost its place as the writer.
     fn note_conflict(&mut self, attempt: OpenAttempt, attempt_time: Duration) {
         self.previous_reader = Some(attempt.reader);
         let attempt_ms = attempt_time.as_millis().try_into().unwrap_or(u16::MAX);
         let held_ms = if attempt.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
         self.hold_ms = held_ms.max(attempt_ms).saturating_mul(2);
-        self.is_contended |= attempt.timekeeper.is_some();
-        self.forecast.source = SnapshotSource::Reservation;
+        self.reserves = attempt.timekeeper.is_some();
+        self.is_contended |= self.reserves;
     }
 
-    /// Caches the pages that `command` has stored if it is a page commit (a `Graft`), and leaves a forecast for the
-    /// register's next transaction.
-    fn note_commit(&mut self, attempt: &OpenAttempt, value: Option<Value>, command: &Command, version: u64) {
-        attempt.reader.note_bundle(value.as_ref());
-        let can_guess = if let Command::Graft(page_commit) = command {
-            if let Some(memory) = self.register.driver.registers().page_memory.get() {
-                page_commit.update_cache(&memory.cache);
-            }
-            // If this attempt has fetched pages, the next one will probably lack some too, and then needs a read
-            // anyway.
-            !attempt.reader.has_fetched()
-        } else {
-            value.as_ref().is_none_or(stays_whole)
-        };
-        // A guess is worth trying only if no other client has written between this client's last two commits.
-        let source = if self.forecast.written == Some(attempt.version) && can_guess {
-            // Copy the value, because a slice would pin the buffer that it came in.
-            SnapshotSource::Guess(
-                value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
-            )
-        } else if self.is_contended {
-            SnapshotSource::Reservation
-        } else {
-            SnapshotSource::Read
-        };
-        self.forecast = Forecast { written: Some(version), source };
-    }
-
-    /// Returns the version that the attempt has read, or `None` if it ran on a guess.
-    async fn end_unchanged(&mut self, attempt: OpenAttempt) -> Option<u64> {
-        // An attempt without a timekeeper, the owner that supplied its snapshot, ran on a guess. Only a commit verifies
-        // a guess, so this attempt is invalid.
-        attempt.timekeeper?;
+    /// Returns the snapshot's version, unless that was assumed in error.
+    async fn end_unchanged(&mut self, attempt: OpenAttempt) -> Result<Option<u64>, Error> {
         self.release(&attempt).await;
-        self.forecast = Forecast::default();
-        Some(attempt.version)
+        let is_current = attempt.timekeeper.is_some() || self.register.version().await? == attempt.version;
+        Ok(is_current.then_some(attempt.version))
     }
 
     async fn release(&self, attempt: &OpenAttempt) {
@@ -203,7 +179,7 @@ impl RegisterTransaction {
         }
         if let Reply::Error(error) = stored.reply()? {
             if may_lack_pages && error == CommandError::Malformed {
-                // The proposer lacks pages that the commit names. Either it has replaced the guessed tree by a value
+                // The proposer lacks pages that the commit names. Either it has replaced the assumed tree by a value
                 // without pages, or it has deleted the uploaded pages during an outage. Both call for another attempt.
                 return Ok(None);
             }
@@ -211,11 +187,4 @@ impl RegisterTransaction {
         }
         Ok(Some(stored.version))
     }
-}
-
-/// Whether the proposer stores this value unchanged, without splitting it into pages. Otherwise the client cannot guess
-/// it: without a page commit, only the proposer knows the ids of the new pages.
-fn stays_whole(value: &Value) -> bool {
-    value.kind == Kind::STRING
-        || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
 }

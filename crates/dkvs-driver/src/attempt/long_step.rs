@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::AttemptPages;
 use dkvs_commands::tree::PageRequest;
 use dkvs_core::causal::record::OpId;
 use dkvs_proto::message::register::{Action, Effect, Outcome};
@@ -16,7 +15,6 @@ use dkvs_proto::page::{Page, PageId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::forecast::SnapshotSource;
 use super::{OpenAttempt, RegisterTransaction, Reservation};
 use crate::error::Error;
 use crate::register::pages::reader::PageReader;
@@ -45,14 +43,6 @@ pub(super) struct LongAttemptState {
 }
 
 impl RegisterTransaction {
-    /// The pages on which a long attempt begins.
-    ///
-    /// # Errors
-    /// Fails unless this is a long step that has read its snapshot.
-    pub fn long_pages(&mut self) -> Result<AttemptPages, Error> {
-        Ok(self.long_step()?.1.attempt_pages())
-    }
-
     /// Fetches or uploads pages for a long attempt.
     ///
     /// # Errors
@@ -71,7 +61,7 @@ impl RegisterTransaction {
         self.start = Instant::now();
         let (long_step, reader) = self.long_step()?;
         if long_step.is_outdated() {
-            self.forecast.source = SnapshotSource::Reservation;
+            self.reserves = true;
             return Ok(false);
         }
         long_step.renew_pins(reader).await.map(|()| true)

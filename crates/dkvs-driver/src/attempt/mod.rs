@@ -14,7 +14,7 @@
 //! |---|---|---|
 //! | a direct read | a read | as a rule |
 //! | a reservation, which holds other commands back | a proposal | after a conflict, so that no transaction starves |
-//! | a guess: what this client wrote last | nothing | while no other client changes the register |
+//! | the client's own last commit | nothing | at the writer of a bundle |
 //!
 //! The copy of a large collection is its descriptor. An attempt that lacks pages begins again once they are fetched,
 //! and its commit carries its new pages. The fetched pages stay after a conflict, so the next attempt is quick.
@@ -24,15 +24,16 @@
 //! `read.rs` takes the snapshot, and `commit.rs` ends the attempt. Both follow the [`StepKind`].
 //!
 //! # Invariants
-//! - A snapshot has the value and the time of a moment after [`RegisterTransaction::read`] was called. A guess has only
-//!   the client's own time.
-//! - An attempt that changes nothing takes effect at that moment. So it is never valid on a guess.
+//! - A snapshot that was read has the value and the time of a moment after [`RegisterTransaction::read`] was called. An
+//!   attempt that changes nothing takes effect at that moment.
+//! - On a snapshot that was [assumed](RegisterTransaction::assume), such an attempt ends with a *barrier*: a read which
+//!   proves that the version is still the same.
 //! - An attempt that changes the value takes effect at its commit, which proves that the snapshot was still current.
 //! - The proposer adds a grace period to a new expiry, for clocks that differ, unless the attempt took its time from
 //!   that proposer.
 
 mod commit;
-pub mod forecast;
+
 mod long_step;
 mod read;
 
@@ -42,7 +43,6 @@ use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
 
 use self::commit::Commit;
-use self::forecast::{Forecast, SnapshotSource};
 use self::long_step::LongAttemptState;
 use crate::error::{Error, QuorumKind};
 use crate::register::id::PendingChange;
@@ -60,10 +60,9 @@ const HOLD_MS: u16 = 100;
 pub struct RegisterTransaction {
     register: RegisterDriver,
     kind: StepKind,
-    /// Where the next attempt gets its snapshot. After the last attempt, this is advice for the register's next
-    /// transaction.
-    forecast: Forecast,
-    /// Whether other clients are known to write the register too.
+    /// Whether the next attempt reserves the register.
+    reserves: bool,
+    /// Whether an attempt has met a conflict.
     is_contended: bool,
     /// The timeout counts from this moment.
     start: Instant,
@@ -86,7 +85,7 @@ struct OpenAttempt {
     /// The version of the snapshot.
     version: u64,
     began: Instant,
-    /// The owner that has supplied the value and the time. `None` for a guess.
+    /// The owner that has supplied the value and the time. `None` for an assumed snapshot.
     timekeeper: Option<ProposerHint>,
     reservation: Option<Reservation>,
     /// Fetches the snapshot's pages.
@@ -106,12 +105,12 @@ struct Reservation {
 impl RegisterTransaction {
     /// Begins a transaction. Its timeout runs from now.
     #[must_use]
-    pub fn new(register: RegisterDriver, forecast: Forecast) -> Self {
+    pub fn new(register: RegisterDriver) -> Self {
         Self {
             register,
             kind: StepKind::Short,
-            is_contended: matches!(forecast.source, SnapshotSource::Reservation),
-            forecast,
+            reserves: false,
+            is_contended: false,
             start: Instant::now(),
             hold_ms: HOLD_MS,
             attempts: 0,
@@ -122,20 +121,20 @@ impl RegisterTransaction {
         }
     }
 
+    /// Makes even the first attempt reserve the register, for a transaction that is likely to meet a conflict.
+    pub fn reserve_first(&mut self) {
+        self.reserves = true;
+    }
+
     /// Whether the outcome of the last attempt is unknown, and [`resend`](Self::resend) may yet learn it.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
         self.undecided.is_some()
     }
 
-    /// Whether other clients are known to write the register too.
+    /// Whether an attempt has met a conflict.
     pub fn is_contended(&self) -> bool {
         self.is_contended
-    }
-
-    /// What the register's next transaction should begin with, once this one is done.
-    pub fn take_forecast(&mut self) -> Forecast {
-        std::mem::take(&mut self.forecast)
     }
 
     /// Runs `code` on the present snapshot until it misses no page. Returns `None` if the caller has to read again.
@@ -146,20 +145,40 @@ impl RegisterTransaction {
         &mut self,
         mut code: impl FnMut(AttemptPages) -> F,
     ) -> Result<Option<T>, Error> {
-        let attempt = self.attempt.as_mut().ok_or_else(nonsense)?;
-        if attempt.timekeeper.is_none() {
-            // The tree of a guess may be long gone, so nothing is fetched for it.
-            return Ok(code(attempt.reader.attempt_pages()).await.ok());
+        loop {
+            match code(self.pages()?).await {
+                Ok(result) => return Ok(Some(result)),
+                Err(miss) => {
+                    if !self.fetch(miss).await? {
+                        return Ok(None);
+                    }
+                }
+            }
         }
-        match attempt.reader.run(code).await {
+    }
+
+    /// The pages of the present snapshot that are at hand. Drop them before the next fetch.
+    ///
+    /// # Errors
+    /// Fails unless the transaction has a snapshot.
+    pub fn pages(&self) -> Result<AttemptPages, Error> {
+        Ok(self.attempt.as_ref().ok_or_else(nonsense)?.reader.attempt_pages())
+    }
+
+    /// Fetches pages of the present snapshot. Returns `false` if the caller has to read again.
+    ///
+    /// # Errors
+    /// Fails if no owner can supply the pages. Nothing was done.
+    pub async fn fetch(&mut self, miss: Miss) -> Result<bool, Error> {
+        match self.attempt.as_mut().ok_or_else(nonsense)?.reader.fetch_missed(miss).await {
             // The owners may have deleted the snapshot's pages while this client was held up, so the transaction reads
             // again, once.
             Err(Error::Unavailable(_)) if self.attempts == 0 => {
                 self.attempts += 1;
                 self.start = Instant::now();
-                Ok(None)
+                Ok(false)
             }
-            ran => ran.map(Some),
+            fetched => fetched.map(|()| true),
         }
     }
 
@@ -172,12 +191,12 @@ impl RegisterTransaction {
 
     /// Makes the transaction a long step. If it may write, it reserves the register at once.
     ///
-    /// In place of [`run`](Self::run), the caller starts one attempt on [`long_pages`](Self::long_pages). Until that
+    /// In place of [`run`](Self::run), the caller starts one attempt on its [`pages`](Self::pages). Until that
     /// attempt ends, the caller [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few
     /// times a second.
     pub fn make_long(&mut self, may_write: bool) {
         self.kind = StepKind::Long;
-        self.forecast.source = if may_write { SnapshotSource::Reservation } else { SnapshotSource::Read };
+        self.reserves = may_write;
     }
 
     async fn submit(

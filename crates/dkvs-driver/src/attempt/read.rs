@@ -1,6 +1,6 @@
-//! Begins an [attempt](super) by taking its snapshot: from a direct read, a reservation or a guess.
+//! Begins an [attempt](super) by taking its snapshot: from a direct read, a reservation, or the client's own last commit.
 
-use dkvs_commands::transaction::{AttemptPages, Changes, StepKind};
+use dkvs_commands::transaction::StepKind;
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
@@ -9,7 +9,6 @@ use dkvs_proto::message::register::{Action, Outcome};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::forecast::SnapshotSource;
 use super::long_step::{LongAttemptState, long_reservation};
 use super::{OpenAttempt, RegisterTransaction, Reservation};
 use crate::error::Error;
@@ -37,52 +36,41 @@ impl RegisterTransaction {
             self.register.check()?;
             // This ends the renewals of a long attempt that was given up.
             self.attempt = None;
-            let RegisterDriver { driver, name, timeout, .. } = &self.register;
-            let is_bundle = is_bundle(name);
+            let RegisterDriver { driver, timeout, .. } = &self.register;
             let deadline = driver.allow_for_start(self.start + *timeout);
             driver.with_registers(deadline).await?;
-            let source = std::mem::take(&mut self.forecast.source);
-            let Taken { value, clock, version, timekeeper, reservation } =
-                match (source, self.forecast.written) {
-                    (SnapshotSource::Guess(value), Some(version)) => self.guess(value, version),
-                    (SnapshotSource::Read, _) => self.read_directly().await?,
-                    (SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => self.reserve().await?,
-                };
-            let began = Instant::now();
-            let slot = Slot::new(value, clock.now);
-            let new = || Box::new(PageReader::new(self.register.clone(), None));
-            let mut reader = self.previous_reader.take().unwrap_or_else(new);
-            reader.move_to(slot.value.as_ref());
-            reader.catch_up(slot.value.as_ref()).await;
-            let mut attempt =
-                OpenAttempt { version, began, timekeeper, reservation, reader, long_step: None };
-            if self.kind == StepKind::Long {
-                attempt.long_step = Some(Box::new(LongAttemptState::start(&self.register, &attempt)));
-            }
-            let is_guess = attempt.timekeeper.is_none();
-            self.attempt = Some(attempt);
-            Ok(RegisterSnapshot { slot, clock, version, is_guess, is_bundle })
+            let taken = if std::mem::take(&mut self.reserves) {
+                self.reserve().await?
+            } else {
+                self.read_directly().await?
+            };
+            Ok(self.open(taken))
         })
     }
 
-    /// The pages of the tree that the present attempt has made, before it commits these changes.
-    pub fn pages_after(&self, changes: &Changes) -> Option<AttemptPages> {
-        Some(self.attempt.as_ref()?.reader.attempt_pages().with_new_pages(changes.new_pages()))
+    /// Takes the result of this client's last commit as the snapshot, with the [time](crate::Driver::read_clock) of its
+    /// own server. The end of the attempt checks that the register still has that version.
+    pub fn assume(&mut self, value: Option<Value>, version: u64) -> RegisterSnapshot {
+        let clock = self.register.driver.read_clock();
+        self.open(Taken { value, clock, version, timekeeper: None, reservation: None })
     }
 
-    /// Reads the time that a snapshot would have now.
-    pub async fn read_clock(&self) -> Result<Reading, Error> {
-        Ok(self.read_directly().await?.clock)
-    }
-
-    /// This client's own time. No result may depend on it.
-    pub fn own_clock(&self) -> Reading {
-        let driver = &self.register.driver;
-        Reading { earliest: driver.earliest_ms(), ..Reading::anonymous(driver.wall_ms()) }
-    }
-
-    fn guess(&self, value: Option<Value>, version: u64) -> Taken {
-        Taken { value, clock: self.own_clock(), version, timekeeper: None, reservation: None }
+    fn open(&mut self, Taken { value, clock, version, timekeeper, reservation }: Taken) -> RegisterSnapshot {
+        let new = || Box::new(PageReader::new(self.register.clone(), None));
+        let mut reader = self.previous_reader.take().unwrap_or_else(new);
+        reader.move_to(value.as_ref());
+        let mut attempt =
+            OpenAttempt { version, began: Instant::now(), timekeeper, reservation, reader, long_step: None };
+        if self.kind == StepKind::Long {
+            attempt.long_step = Some(Box::new(LongAttemptState::start(&self.register, &attempt)));
+        }
+        self.attempt = Some(attempt);
+        RegisterSnapshot {
+            slot: Slot::new(value, clock.now),
+            clock,
+            version,
+            is_bundle: is_bundle(&self.register.name),
+        }
     }
 
     async fn read_directly(&self) -> Result<Taken, Error> {

@@ -5,12 +5,17 @@ use std::io;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{CallError, CallOptions};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
-use dkvs_proto::message::front_end::{ForwardOutcome, ForwardedBatch, FrontEndAnswer, FrontEndAsk};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
+use dkvs_proto::message::relay::{RelayAnswer, RelayCall};
 use dkvs_proto::message::{Answer, Request};
 use tokio::time::{Instant, timeout};
 
 use crate::driver::Driver;
 use crate::error::Error;
+
+/// A call to a writer may take this many of the client's timeouts. The writer keeps it for a moment, and its front end
+/// may be busy.
+const RELAY_TIMEOUTS: u32 = 3;
 
 impl Driver {
     /// Returns the servers of the ring that are not in this process, except those whose disks are declared lost.
@@ -56,28 +61,28 @@ impl Driver {
         None
     }
 
-    /// Forwards transactions to the front end of a server. It gives up on a silent server as soon as a commit would.
-    pub async fn forward(&self, server: &ServerName, batch: ForwardedBatch) -> ForwardOutcome {
+    /// Calls the writer of a bundle at a server. It gives up on a silent server as soon as a commit would.
+    pub async fn relay(&self, server: &ServerName, call: RelayCall) -> RelayAnswer {
         let snapshot = self.snapshot();
-        let Some(server) = snapshot.ring.servers().position(server) else { return ForwardOutcome::Refused };
+        let Some(server) = snapshot.ring.servers().position(server) else { return RelayAnswer::Silent };
         let options = CallOptions {
             passed_on: true,
             silence: Some(self.silence(self.timeout())),
-            ..CallOptions::until(Instant::now() + self.timeout())
+            ..CallOptions::until(Instant::now() + RELAY_TIMEOUTS * self.timeout())
         };
-        let request = ClientRequest::FrontEnd(FrontEndAsk::Forward(Box::new(batch)));
+        let request = ClientRequest::FrontEnd(FrontEndAsk::Relay(Box::new(call)));
         let call =
             async { self.call(&snapshot, server, request, options, true)?.fenced().over_link(true).await };
         match call.await.map(|answered| answered.answer) {
-            Ok(Answer::Client(ClientAnswer::FrontEnd(FrontEndAnswer::Forwarded(outcome)))) => outcome,
-            Ok(_) => ForwardOutcome::Unknown,
+            Ok(Answer::Client(ClientAnswer::FrontEnd(FrontEndAnswer::Relayed(answer)))) => answer,
+            Ok(_) => RelayAnswer::Silent,
             Err(error) => {
                 if matches!(error, CallError::Silent(_) | CallError::Absent(_) | CallError::Broken(_)) {
-                    // The server is probably the proposer too, and the next commit must not wait for it again.
+                    // The server may be the proposer too, and a claim must not wait for it again.
                     snapshot.suspect(server);
                     self.registers().skip(snapshot.name(server));
                 }
-                if error.nothing_was_done() { ForwardOutcome::Refused } else { ForwardOutcome::Unknown }
+                RelayAnswer::Silent
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::clocks::ReadTime;
 
 use crate::driver::Driver;
 use crate::register::PageMemory;
@@ -14,10 +15,10 @@ impl Driver {
         self.registers().wall_clock.get_or_init(|| clock);
     }
 
-    /// Sets the clock that says which times have surely passed. It is behind the wall clock while servers disagree.
-    /// Only the first call has an effect.
-    pub fn set_earliest_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
-        self.registers().earliest_clock.get_or_init(|| clock);
+    /// Gives the client the time of its own server, by which the keys of its bundles expire. Only the first call has an
+    /// effect.
+    pub fn set_cluster_time(&self, time: ReadTime) {
+        self.registers().cluster_time.get_or_init(|| time);
     }
 
     /// Gives the client a page cache, and limits for readers of many pages. Only the first call has an effect.

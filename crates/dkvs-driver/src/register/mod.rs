@@ -17,6 +17,7 @@ pub mod shared;
 pub mod snapshot;
 mod usual_time;
 pub mod watch;
+mod writer;
 
 use std::time::{Duration, SystemTime};
 
@@ -26,7 +27,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::features::CHANGE_ABOVE_PROTOCOL;
 use dkvs_core::numbering::NoNamespace;
 use dkvs_core::register::bundle::{BUNDLES, is_bundle};
-use dkvs_core::register::state::{Condition, time_at};
+use dkvs_core::register::state::{Condition, NO_TIMEKEEPER, Reading, time_at};
 use dkvs_core::register::{DATABASES, Kind, Value, name_of};
 use dkvs_proto::message::register::Action;
 use futures::future::BoxFuture;
@@ -182,10 +183,22 @@ impl Driver {
         self.registers().wall_clock.get().map_or_else(system, |clock| clock())
     }
 
-    /// Reads the clock that [`set_earliest_clock`](Self::set_earliest_clock) has set, or else the wall clock.
+    /// The time that has surely passed. It is behind the wall clock while servers disagree.
     #[must_use]
     pub fn earliest_ms(&self) -> WallMs {
-        self.registers().earliest_clock.get().map_or_else(|| self.wall_ms(), |clock| clock())
+        self.read_clock().earliest
+    }
+
+    /// Reads the time that [`set_cluster_time`](Self::set_cluster_time) has set, or else the wall clock. This client is
+    /// its timekeeper, unless its server's own clock is outvoted.
+    #[must_use]
+    pub fn read_clock(&self) -> Reading {
+        let timekeeper = self.id();
+        match self.registers().cluster_time.get().map(|read| read()) {
+            Some(time) if time.is_own() => Reading { now: time.now, earliest: time.earliest, timekeeper },
+            Some(time) => Reading { now: time.now, earliest: time.earliest, timekeeper: NO_TIMEKEEPER },
+            None => Reading { timekeeper, ..Reading::anonymous(self.wall_ms()) },
+        }
     }
 }
 

@@ -1,15 +1,12 @@
 //! The memory that the transactions and long reads of a front end have for the B-tree pages of large collections and
 //! bundles.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dkvs_commands::transaction::LogCache;
 use dkvs_commands::tree::{PageCache, PageLimits};
 use dkvs_metrics::Budget;
 use dkvs_metrics::memory::{self, Share};
-use dkvs_proto::page::PageId;
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// The most background fetches at once. The limit is low, because they are wasted if collections do not fit the cache.
@@ -32,10 +29,8 @@ pub struct PageMemory {
     pub(super) large_permit: Arc<Semaphore>,
     /// The budget of bytes that the readers without `large_permit` share.
     pub(super) shared_budget: Budget,
-    /// Limits the background fetches of pages and roots that cached reads have missed.
+    /// Limits the background fetches of pages that cached reads have missed.
     pub(crate) background_fetches: Budget,
-    /// For each bundle, the last root that a transaction has read or written.
-    pub(super) bundle_roots: Arc<Mutex<BTreeMap<u8, PageId>>>,
 }
 
 impl PageMemory {
@@ -58,7 +53,6 @@ impl PageMemory {
             large_permit: Arc::new(Semaphore::new(1)),
             shared_budget: Budget::new(memory::share(Share::Readers)),
             background_fetches: Budget::new(BACKGROUND_FETCHES_MAX),
-            bundle_roots: Arc::default(),
         }
     }
 

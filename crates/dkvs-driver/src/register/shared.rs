@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::transaction::LogCache;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::clocks::ReadTime;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::LenEstimate;
@@ -40,7 +41,7 @@ pub struct Shared {
     pub(super) unreachable: Mutex<Option<(ServerName, Instant)>>,
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(crate) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
-    pub(crate) earliest_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
+    pub(crate) cluster_time: OnceLock<ReadTime>,
     /// The page cache and its budgets. Only a front end has them.
     pub page_memory: OnceLock<PageMemory>,
     /// The folded logs of bundles, unless the page memory has them.
@@ -119,7 +120,7 @@ impl Default for Shared {
             unreachable: Mutex::default(),
             numbers: Arc::default(),
             wall_clock: OnceLock::new(),
-            earliest_clock: OnceLock::new(),
+            cluster_time: OnceLock::new(),
             page_memory: OnceLock::new(),
             logs: LogCache::default(),
             long_fetches: Semaphore::new(memory::scaled(LONG_FETCHES_MAX, Share::LargeReader)),

@@ -15,9 +15,6 @@ pub struct RegisterSnapshot {
     pub slot: Slot,
     /// The version of the value.
     pub version: u64,
-    /// Whether the value was not read, but guessed from this client's last write. The time in `slot` is then only the
-    /// client's own, so the caller must discard an attempt that has used it.
-    pub is_guess: bool,
     /// The clock reading that the slot's time comes from. A bundle needs it, because its transactions expire its keys.
     pub clock: Reading,
     /// Whether the register is a bundle.

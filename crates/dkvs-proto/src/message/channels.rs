@@ -40,6 +40,17 @@ pub enum Post {
     Message(Team, Published),
     /// News of lost messages.
     Gap(Gap),
+    /// A keyspace event. It is a message of the unlimited team.
+    Event(EventSource, Published),
+}
+
+/// The writer that has published a keyspace event. Events keep their order only while that stays the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventSource {
+    /// The Redis database, by the number that its channels have.
+    pub db: u8,
+    /// The version with which the writer's term has begun. A later term has a higher one.
+    pub version: u64,
 }
 
 /// Says that messages are lost, so that their subscribers are disconnected.

@@ -1,6 +1,6 @@
 //! What the Redis front ends of different servers ask each other: pub/sub, their addresses for Sentinel clients,
-//! their long steps and scripts, the databases in which departed clients have left writes behind, and forwarded
-//! transactions.
+//! their long steps and scripts, the databases in which departed clients have left writes behind, and the commands
+//! that they relay to a bundle's writer.
 //!
 //! A server only passes these requests to the front end of its process. They do not depend on the ring.
 
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::activity::FrontEndActivity;
 use super::channels::{ChannelAsk, Standing};
 pub use super::channels::{Published, Topic, TopicKind};
+use super::relay::{RelayAnswer, RelayCall};
 use crate::twins::twins;
 use crate::wire;
 
@@ -41,7 +42,7 @@ pub enum FrontEndAsk {
     KillScript(u64),
     /// Tells where writes wait whose clients have timed out at the caller.
     HeldUp(HeldUpNotice),
-    /// Runs transactions in a bundle. Executed at most once.
+    /// Transactions of a front end of protocol 19. They are [refused](ForwardOutcome::Refused), so it runs them itself.
     Forward(Box<ForwardedBatch>),
     /// A request about pub/sub. Needs protocol 20.
     Channels(ChannelAsk),
@@ -52,6 +53,8 @@ pub enum FrontEndAsk {
         /// What the caller wants.
         ask: ScriptsAsk,
     },
+    /// A call to a bundle's writer. Executed at most once. Needs protocol 20.
+    Relay(Box<RelayCall>),
 }
 
 twins! {
@@ -75,7 +78,7 @@ impl FrontEndAsk {
     /// Whether the request may be executed twice without harm.
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
-        !self.is_publish() && !matches!(self, Self::Forward(_))
+        !self.is_publish() && !matches!(self, Self::Forward(_) | Self::Relay(_))
     }
 }
 
@@ -109,6 +112,8 @@ pub enum FrontEndAnswer {
     Standing(Standing),
     /// The answer to [`FrontEndAsk::Scripts`].
     Scripts(KnownScripts),
+    /// The answer to [`FrontEndAsk::Relay`].
+    Relayed(RelayAnswer),
 }
 
 /// A request about the cache of scripts.
@@ -134,7 +139,7 @@ pub struct KnownScripts {
     pub sources: Vec<Bytes>,
 }
 
-/// Transactions that one front end asks another to run.
+/// Transactions that a front end of protocol 19 asks another to run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardedBatch {
     /// The stored number of the bundle.

@@ -58,9 +58,9 @@ impl Descriptor {
         self.insertions % (1 << KEY_COUNT_BITS)
     }
 
-    /// Whether this describes a bundle with a log.
+    /// Whether this describes a bundle whose root is a *head*, because it has a log or names a writer.
     #[must_use]
-    pub fn has_log(&self) -> bool {
+    pub fn has_head(&self) -> bool {
         self.root.id.level() == HEAD_LEVEL
     }
 

@@ -44,7 +44,7 @@ pub const ENTRY_OVERHEAD: usize = 4;
 /// The level of the leaves in a bundle's directory.
 pub const DIRECTORY_LEVEL: u8 = 64;
 
-/// The level of the page that joins a bundle's directory and its log.
+/// The level of the page that joins a bundle's directory, its log and the pages of its writer.
 pub const HEAD_LEVEL: u8 = 200;
 
 /// Marks an entry of a directory's leaf that links to a collection's tree.

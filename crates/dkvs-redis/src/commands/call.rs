@@ -13,8 +13,8 @@ use dkvs_transaction::machine;
 use dkvs_transaction::reply_budget::values_len_max;
 use smallvec::SmallVec;
 
-use super::forwarding::ForwardedProcedure;
 use super::plan::{KeyOperation, Plan};
+use super::relayed::RelayedProcedure;
 use super::spec::{Answer, CallContext, Spec};
 use crate::session::Session;
 
@@ -39,8 +39,8 @@ impl Call {
         Self { spec, words: words.to_vec(), context }
     }
 
-    /// The call that another front end has forwarded.
-    pub(crate) fn forwarded(spec: &'static Spec, words: Vec<Bytes>, context: CallContext) -> Self {
+    /// The call that another front end has relayed.
+    pub(crate) fn relayed(spec: &'static Spec, words: Vec<Bytes>, context: CallContext) -> Self {
         Self { spec, words, context }
     }
 }
@@ -59,7 +59,7 @@ impl Procedure for Call {
     }
 
     fn encode(&self) -> Option<Bytes> {
-        Some(ForwardedProcedure::Call(self.words.clone(), self.context).encode())
+        Some(RelayedProcedure::Call(self.words.clone(), self.context).encode())
     }
 
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {

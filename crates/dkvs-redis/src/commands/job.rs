@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
+use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::channels::{Post, Team};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Done, Job, Returned};
@@ -41,9 +42,10 @@ impl RegisterJob {
             let job: Job = Job::Procedure(Arc::new(Call::new(session, db, spec, words)));
             Ok(Some(Self { register, job, finish: None }))
         };
-        // In a bundle, a command runs as a procedure if it has no [`Plan`], or has a special handler for bundles.
+        // In a bundle, a command runs as a procedure if it has no [`Plan`], or has a special handler for bundles. So
+        // does one with more words than a list in a message may have, because it may be relayed.
         if let Some(bundle) = keyspace.shared_register()
-            && (spec.planner().is_none() || spec.in_bundle.is_some())
+            && (spec.planner().is_none() || spec.in_bundle.is_some() || words.len() > LIST_LEN_MAX)
         {
             return procedure(bundle);
         }
@@ -88,11 +90,7 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, team: Team, done: Done, finis
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         // Boxed, to keep the future of every plain command small.
         Done::Procedure(returned) => Box::pin(finish_script(front_end, team, returned)).await,
-        Done::Revisions(_)
-        | Done::Popped(..)
-        | Done::Streams(_)
-        | Done::Forwarded(_)
-        | Done::Purged { .. } => {
+        Done::Watched(_) | Done::Popped(..) | Done::Streams(_) | Done::Purged { .. } => {
             unreachable!(
                 "`WATCH` and blocking commands make their own replies, and the others have no client"
             )

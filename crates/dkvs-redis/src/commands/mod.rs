@@ -31,7 +31,7 @@ pub(crate) mod merging;
 
 pub(crate) mod job;
 
-pub(crate) mod forwarding;
+pub(crate) mod relayed;
 
 pub(crate) mod call;
 

@@ -16,7 +16,6 @@ use dkvs_metrics::busy_keys::KeyUse;
 use dkvs_proto::message::activity::{KeySpace, SlowCommand};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::jobs::Procedure;
 use dkvs_transaction::machine::time;
 use tokio::time::Instant;
 
@@ -128,7 +127,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn blame_script(&self, script: &dyn Procedure) -> Blame {
+    pub(super) fn blame_script(&self, script: &Invocation) -> Blame {
         if self.session.front_end().slow_log.is_slow(script.run_time()) {
             Blame::Cause
         } else {

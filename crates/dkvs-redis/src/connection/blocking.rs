@@ -1,13 +1,21 @@
 //! The commands that wait for data: the blocking pops such as `BLPOP`, and `XREAD` and `XREADGROUP`.
 //!
+//! In a bundle, a command that finds nothing stays with the bundle's writer, which serves it in the step that brings its
+//! data. The connection only keeps the time, and watches its client:
+//!
+//! ```text
+//!   try ──nothing──> wait at the writer ──┬── served ─────────────────> reply
+//!                                         └── timeout ──> last try ───> reply
+//! ```
+//! A plain register has no writer, so there the connection tries again whenever a [queue](crate::keyspace::blocked) wakes
+//! it. A queue counts its key's elements when it is created and after each change, so it misses no write.
+//!
 //! ```text
 //!   try ──nothing──> join the queues of the keys ──> wait ──woken──> try again ──> reply
 //!                                                     ^──────nothing─────┘
 //! ```
 //! Each try is an ordinary step: a [pop](crate::keyspace::pops) or a [read of streams](crate::keyspace::stream_reads).
-//! So each element is delivered to one client, however many are woken. A [queue](crate::keyspace::blocked) counts its
-//! key's elements when it is created and after each change, so a write between the first try and the join is not
-//! missed.
+//! So each element is delivered to one client.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -16,9 +24,11 @@ use bytes::{Bytes, BytesMut};
 use dkvs_commands::{BlockingPop, Reply as OperationReply, StreamRead};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_resp::Reply;
-use dkvs_transaction::failure::Failure;
-use futures::poll;
-use tokio::time::{Instant, sleep};
+use dkvs_transaction::Wait;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt, poll};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::tracked::{KeyUse, NO_COMMAND};
 use super::{Connection, End};
@@ -30,10 +40,23 @@ use crate::keyspace::blocked::{KEYS_MAX, Wanted};
 use crate::keyspace::pops::Popped;
 use crate::keyspace::stream_reads;
 
+/// How long a connection that its front end closes waits for what may just have been popped for it.
+const LAST_TRY_MAX: Duration = Duration::from_millis(200);
+
 /// A command that may wait, in its database.
 struct Blocking {
     command: BlockingCommand,
     keyspace: Keyspace,
+    begun: Instant,
+    /// How long it may wait. `None` if it does not.
+    timeout: Option<Duration>,
+    /// Set while it waits at the writer of its bundle.
+    at_writer: Option<AtWriter>,
+}
+
+struct AtWriter {
+    wait: Wait,
+    tried: BoxFuture<'static, Tried>,
 }
 
 enum BlockingCommand {
@@ -59,7 +82,6 @@ impl Connection {
     ) -> Result<(), End> {
         // The futures before and after the wait are boxed, to keep a waiting client small.
         Box::pin(self.flush_pipeline()).await?;
-        let begun = Instant::now();
         let mut blocking = match Box::pin(self.parse_blocking(spec, &arguments)).await {
             Ok(blocking) => blocking,
             Err(failure) => return Box::pin(self.answer_to(spec.name, Err(failure))).await,
@@ -73,22 +95,13 @@ impl Connection {
         let mut tried = Box::pin(self.try_once(&mut blocking, None)).await?;
         self.show(spec, &arguments, tried.as_ref().err());
         // The time spent blocked does not count as latency.
-        let took = begun.elapsed();
+        let took = blocking.begun.elapsed();
         let slow = self.if_slow(spec, &arguments, took);
         // The arguments would keep the input buffer alive during the wait.
         drop(arguments);
-        if matches!(tried, Ok(None))
-            && !self.session.caller.is_in_exec
-            && let Some(timeout) = blocking.command.timeout()
-        {
+        if matches!(tried, Ok(None)) && blocking.timeout.is_some() {
             self.write().await?;
-            tried = self.wait_and_try(&mut blocking, ticket, begun, timeout).await?;
-            // A try that ends long after the timeout may have missed what has arrived in time.
-            let front_end = self.session.front_end();
-            let is_overdue = begun.elapsed().saturating_sub(timeout) > front_end.cluster.timeout();
-            if is_overdue && matches!(tried, Ok(None)) && !front_end.absences().is_recent() {
-                tried = Box::pin(self.try_once(&mut blocking, None)).await?;
-            }
+            tried = self.wait(&mut blocking, ticket).await?;
         }
         if let Some(command) = slow {
             self.log_slow(*command);
@@ -97,6 +110,7 @@ impl Connection {
     }
 
     async fn parse_blocking(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<Blocking, Failure> {
+        let begun = Instant::now();
         let command = BlockingCommand::parse(spec, arguments)?;
         let keyspace = self.keyspace(self.session.caller.db).await?;
         if command.is_move() && keyspace.shared_register().is_none() {
@@ -105,7 +119,8 @@ impl Connection {
         if keyspace == Keyspace::Quorum {
             return Err(self.session.front_end().refuse(&spec.name.to_uppercase()));
         }
-        Ok(Blocking { command, keyspace })
+        let timeout = command.timeout().filter(|_| !self.session.caller.is_in_exec);
+        Ok(Blocking { command, keyspace, begun, timeout, at_writer: None })
     }
 
     /// `woken_by` is the key whose queue has woken the client, and `None` for the first try.
@@ -114,6 +129,27 @@ impl Connection {
         let front_end = self.session.caller.front_end.clone();
         let tracked = self.session.caller.tracked.clone();
         match &mut blocking.command {
+            BlockingCommand::Pop(pop) if keyspace.shared_register().is_some() => {
+                self.session.caller.note_register_change(keyspace.db(), b"");
+                let (wait, popping) =
+                    Popped::take_in_bundle(&front_end.registers, keyspace.db(), pop, blocking.begun, tracked);
+                if blocking.timeout.is_none() {
+                    wait.time_out();
+                }
+                let mut tried = popping
+                    .map_ok(|popped| popped.is_final().then(|| Found::Elements(Box::new(popped))))
+                    .boxed();
+                let first_try = async {
+                    tokio::select! {
+                        biased;
+                        tried = &mut tried => Some(tried),
+                        () = wait.until_blocked(), if blocking.timeout.is_some() => None,
+                    }
+                };
+                let ended = self.unless_closed(first_try).await?;
+                blocking.at_writer = ended.is_none().then_some(AtWriter { wait, tried });
+                Ok(ended.unwrap_or(Ok(None)))
+            }
             BlockingCommand::Pop(pop) => {
                 // As in Redis, a value of another type is an error on the first try, but is ignored after a wake-up.
                 let ends = if woken_by.is_none() { Popped::is_final } else { Popped::has_elements };
@@ -124,7 +160,7 @@ impl Connection {
                     None => pop.keys.iter().map(|key| (key.clone(), claimed(key))).collect(),
                     Some(key) => vec![(key, 0)],
                 };
-                let popping = Popped::take_first(&front_end.registers, keyspace, pop, claims, tracked);
+                let popping = Popped::take_first(&front_end.registers, keyspace.db(), pop, claims);
                 let popped = self.unless_closed(popping).await?;
                 if let Ok(Some(popped)) = &popped {
                     self.session.caller.note_register_change(popped.name.db, &popped.name.key);
@@ -150,43 +186,29 @@ impl Connection {
         Ok(popped)
     }
 
-    /// Waits and retries until a try finds data or the timeout passes. The timeout interrupts only a wait, never a try,
-    /// whose result may be the only record of what it has popped.
-    async fn wait_and_try(
-        &mut self,
-        blocking: &mut Blocking,
-        ticket: u64,
-        begun: Instant,
-        timeout: Duration,
-    ) -> Result<Tried, End> {
+    /// Waits until the command has its data, or its timeout has passed.
+    async fn wait(&mut self, blocking: &mut Blocking, ticket: u64) -> Result<Tried, End> {
         let front_end = self.session.caller.front_end.clone();
-        let _blocked = front_end.config.metrics.blocked.charge(1);
-        let join =
-            |wanted| front_end.blocked.join(&front_end.registers, wanted, blocking.keyspace.db(), ticket);
-        let waiter = match blocking.command.wanted().and_then(join) {
-            Ok(waiter) => waiter,
-            Err(failure) => return Ok(Err(failure)),
-        };
-        loop {
-            if self.input.is_empty() {
-                // A client may wait for hours, and needs no buffer meanwhile.
-                self.input = BytesMut::new();
+        let reserved =
+            blocking.command.wanted().and_then(|wanted| Ok((front_end.blocked.reserve(&wanted)?, wanted)));
+        let (_memory, wanted) = match (reserved, blocking.at_writer.take()) {
+            (Ok(reserved), at_writer) => {
+                blocking.at_writer = at_writer;
+                reserved
             }
-            let time_left = timeout.saturating_sub(begun.elapsed());
-            let client = self.session.client.clone();
-            let woken = tokio::select! {
-                biased;
-                () = self.until_gone() => return Err(End::Closed),
-                woken = waiter.woken(), if !time_left.is_zero() => woken,
-                () = sleep(time_left) => return Ok(Ok(None)),
-                () = client.invalidations.until_any() => {
-                    // These are messages for client-side caching. The next try registers the command's keys for
-                    // tracking again, so no invalidation has to wait for the command's reply.
-                    Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
-                    Box::pin(self.write()).await?;
-                    continue;
-                }
-            };
+            (Err(failure), Some(at_writer)) => {
+                return Ok(self.try_last(at_writer).await.and_then(|found| found.ok_or(failure).map(Some)));
+            }
+            (Err(failure), None) => return Ok(Err(failure)),
+        };
+        let _blocked = front_end.config.metrics.blocked.charge(1);
+        if blocking.keyspace.shared_register().is_some() {
+            drop(wanted);
+            return self.wait_in_bundle(blocking).await;
+        }
+        let waiter = front_end.blocked.join(&front_end.registers, wanted, blocking.keyspace.db(), ticket);
+        // The timeout interrupts only a wait, never a try, whose result may be the only record of what it has popped.
+        while let Some(woken) = self.wait_for(waiter.woken(), blocking.deadline()).await? {
             if blocking.command.may_write()
                 && let Some(failure) = self.confirm_client().await?
             {
@@ -198,6 +220,103 @@ impl Connection {
             };
             if !matches!(tried, Ok(None)) {
                 return Ok(tried);
+            }
+        }
+        // A try that ends long after the timeout may have missed what has arrived in time.
+        let is_overdue =
+            blocking.deadline().is_some_and(|deadline| deadline.elapsed() > front_end.cluster.timeout());
+        if is_overdue && !front_end.absences().is_recent() {
+            return Box::pin(self.try_once(blocking, None)).await;
+        }
+        Ok(Ok(None))
+    }
+
+    async fn wait_in_bundle(&mut self, blocking: &mut Blocking) -> Result<Tried, End> {
+        loop {
+            let BlockingCommand::Read(read) = &blocking.command else {
+                let at_writer =
+                    blocking.at_writer.take().expect("a pop that has found nothing is at the writer");
+                return self.wait_at_writer(at_writer, blocking.deadline()).await;
+            };
+            // A read waits only after its first try, which has replaced each `$` with an id.
+            let registers = &self.session.front_end().registers;
+            let (wait, found) =
+                stream_reads::await_entries(registers, blocking.keyspace.db(), read, blocking.begun);
+            let tried = found.map_ok(|replies| replies.map(Found::Entries)).boxed();
+            let is_cached =
+                read.group.is_none() && self.session.caller.tracked.as_ref().is_some_and(|it| it.is_cached);
+            let tried = match self.wait_at_writer(AtWriter { wait, tried }, blocking.deadline()).await? {
+                // An ordinary try makes do with fewer entries at a limit, and lets tracking know of its keys.
+                Err(failure) if failure.is_limit() => Box::pin(self.try_once(blocking, None)).await?,
+                Ok(Some(_)) if is_cached => Box::pin(self.try_once(blocking, None)).await?,
+                tried => return Ok(tried),
+            };
+            if !matches!(tried, Ok(None)) {
+                return Ok(tried);
+            }
+        }
+    }
+
+    async fn wait_at_writer(
+        &mut self,
+        mut at_writer: AtWriter,
+        deadline: Option<Instant>,
+    ) -> Result<Tried, End> {
+        let tried = match self.wait_for(&mut at_writer.tried, deadline).await {
+            Ok(Some(tried)) => tried,
+            Ok(None) => self.try_last(at_writer).await,
+            Err(end) if self.stop.is_cancelled() => {
+                match timeout(LAST_TRY_MAX, self.try_last(at_writer)).await {
+                    Ok(found @ Ok(Some(_))) => found,
+                    _ => return Err(end),
+                }
+            }
+            Err(end) => return Err(end),
+        };
+        // The elements go back if the client has left meanwhile, perhaps while this server was absent.
+        let can_go_back = matches!(&tried, Ok(Some(Found::Elements(popped))) if popped.can_go_back());
+        if can_go_back && let Some(failure) = self.confirm_client().await? {
+            return Ok(Err(failure));
+        }
+        self.unless_closed(async { tried }).await
+    }
+
+    /// Ends the wait at the writer, which may just have served the command.
+    async fn try_last(&mut self, AtWriter { wait, tried }: AtWriter) -> Tried {
+        wait.time_out();
+        match self.attend(tried).await {
+            // The command has found nothing before the outage, and has done nothing since.
+            Err(failure) if failure.kind() == FailureKind::Unavailable => Ok(None),
+            tried => tried,
+        }
+    }
+
+    /// Awaits `event` while the client is there, and sends it its invalidations. Returns `None` at the `deadline`.
+    async fn wait_for<A>(
+        &mut self,
+        event: impl Future<Output = A>,
+        deadline: Option<Instant>,
+    ) -> Result<Option<A>, End> {
+        let mut event = pin!(event);
+        let time_left =
+            || deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+        loop {
+            if self.input.is_empty() {
+                // A client may wait for hours, and needs no buffer meanwhile.
+                self.input = BytesMut::new();
+            }
+            let client = self.session.client.clone();
+            tokio::select! {
+                biased;
+                () = self.until_gone() => return Err(End::Closed),
+                event = &mut event, if !time_left().is_zero() => return Ok(Some(event)),
+                () = sleep(time_left()) => return Ok(None),
+                () = client.invalidations.until_any() => {
+                    // The try that finds data registers the command's keys for tracking again, so no invalidation has to
+                    // wait for the command's reply.
+                    Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
+                    Box::pin(self.write()).await?;
+                }
             }
         }
     }
@@ -248,6 +367,13 @@ impl Connection {
             }
             (Ok(_), _) => Ok(Reply::NullArray),
         }
+    }
+}
+
+impl Blocking {
+    /// `None` if it waits for ever.
+    fn deadline(&self) -> Option<Instant> {
+        self.begun.checked_add(self.timeout?)
     }
 }
 

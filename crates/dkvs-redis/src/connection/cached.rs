@@ -5,8 +5,8 @@
 //! barrier shows that a cached value may be stale, the read becomes a [held](super::held) command: one that has yet to
 //! start.
 //!
-//! This is only a shortcut for commands on one key. Other reads reach the same cache through the client library, or are
-//! transactions if they are in a bundle.
+//! This is only a shortcut for commands on one key. Other reads reach the same cache through the client library. A
+//! bundle has no entry there, because its writer has its state.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -32,7 +32,7 @@ impl Connection {
         footprint: &Footprint,
         held: &Held,
     ) -> Option<(Hit, Charged<Answer>)> {
-        if !spec.is_read() {
+        if !spec.is_read() || matches!(held.keyspace, Ok(Keyspace::Bundle(_))) {
             return None;
         }
         // An earlier command on the key that is not finished may write or read a newer value, so the cache is not used
@@ -109,17 +109,7 @@ impl Connection {
                 let answer = answer(spec, arguments, |command| Some(command.run(&mut Slot::new(value, 0))))?;
                 Some((hit, answer))
             }
-            // The command has a special handler for bundles, which the cache cannot run.
-            Keyspace::Bundle(_) if spec.in_bundle.is_some() => None,
-            Keyspace::Bundle(db) => {
-                let mut found = None;
-                let answer = answer(spec, arguments, |command| {
-                    let (hit, reply) = cluster.driver().run_in_cached_bundle(*db, key, command)?;
-                    found = Some(hit);
-                    Some(reply)
-                })?;
-                Some((found?, answer))
-            }
+            Keyspace::Bundle(_) => None,
             Keyspace::Registers(db) => {
                 let hit = cluster.driver().find_register(*db, key)?;
                 let answer = answer(spec, arguments, |command| cluster.driver().run_on_hit(&hit, command))?;

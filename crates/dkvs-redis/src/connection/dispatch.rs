@@ -29,6 +29,16 @@ use crate::peers::drain::WhileDraining;
 use crate::scripts::eval::{parse_eval, start_alone};
 use crate::session::Replies;
 
+/// The commands whose replies name the master.
+const NAMES_MASTER: [&str; 6] = [
+    "sentinel|get-master-addr-by-name",
+    "sentinel|master",
+    "sentinel|masters",
+    "cluster|slots",
+    "cluster|shards",
+    "cluster|nodes",
+];
+
 impl Connection {
     /// Starts a command, which may still be in flight when this returns.
     pub(super) async fn begin(&mut self, arguments: Vec<Bytes>) -> Result<(), End> {
@@ -212,6 +222,9 @@ impl Connection {
             Execution::Session(run) => {
                 self.flush_pipeline().await?;
                 let begun = Instant::now();
+                if NAMES_MASTER.contains(&spec.name) {
+                    Box::pin(self.session.front_end().find_writer()).await;
+                }
                 let answer = if spec.name == "client|tracking" {
                     Box::pin(self.switch_tracking(run, &arguments)).await
                 } else {
@@ -296,8 +309,7 @@ impl Connection {
             keyspace = Err(failure);
         }
         let mut footprint = match keyspace {
-            // The bundle's queue keeps its commands in order, so they need not wait for each other, only for earlier
-            // cache hits.
+            // The bundle's queue keeps its commands in order, so they need not wait for each other.
             Ok(Keyspace::Bundle(db)) => Footprint::of(Access::Replace, [&RegisterName::of_bundle(db).key]),
             // Commands on a register run one after the other, unless they share a transaction.
             Ok(Keyspace::Registers(_)) if access != Access::All => {

@@ -3,21 +3,28 @@
 //! the replies. Keys outside bundles are called *unfollowed*, because the front end does not see what other front ends
 //! write to them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use dkvs::Operation;
 use dkvs_commands::is;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_transaction::failure::Failure;
+use tokio::time::timeout;
 
 use super::Connection;
 use super::io::WRITE_LEN;
+use crate::commands::handlers::tracking::follow_bundles;
 use crate::commands::spec::{Answer, Execution, Spec};
 use crate::session::{Session, TrackingMode};
 use crate::tracking::TrackedCommand;
 
 /// A command number that sorts after all real ones.
 pub(super) const NO_COMMAND: u64 = u64::MAX;
+
+/// A client with broadcasts gets its `OK` after this time, even if some writers have not answered yet.
+const CONFIRMATION_MAX: Duration = Duration::from_millis(500);
 
 /// What a command may have done with its keys.
 #[derive(Clone, Copy)]
@@ -56,7 +63,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Runs `CLIENT TRACKING`. Broadcasts need the numbering before it, and their first states before its reply.
+    /// Runs `CLIENT TRACKING`. Broadcasts need the numbering before it, and their writers before its reply.
     pub(super) async fn switch_tracking(
         &mut self,
         run: fn(&mut Session, &[Bytes]) -> Answer,
@@ -68,7 +75,8 @@ impl Connection {
         }
         let answer = run(&mut self.session, arguments);
         if let Some(tracker) = &self.session.tracker {
-            front_end.tracking.broadcasts.confirm(&tracker.reader).await;
+            let _ = timeout(CONFIRMATION_MAX, follow_bundles(&self.session)).await;
+            front_end.tracking.broadcasts.confirm(&tracker.reader);
         }
         answer
     }

@@ -22,7 +22,8 @@ use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_proto::message::refused::{RefusalReason, USE_BUNDLE};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
-use dkvs_transaction::jobs::{Done, Job, Procedure, Watched};
+use dkvs_transaction::jobs::watched::Watched;
+use dkvs_transaction::jobs::{Done, Job};
 use dkvs_transaction::reply_budget::Charged;
 use tokio::time::Instant;
 
@@ -390,7 +391,7 @@ impl Connection {
         // One command represents the step in the ranking of the slowest commands.
         let results = if let Ok((Some(results), _)) = &transacted { &results[..] } else { &[] };
         let (ranked, blame) = match scripts.iter().max_by_key(|(_, script)| script.run_time()) {
-            Some((index, script)) if self.blame_script(&**script) == Blame::Cause => (*index, Blame::Cause),
+            Some((index, script)) if self.blame_script(script) == Blame::Cause => (*index, Blame::Cause),
             Some(_) | None => largest_job(&parts, results),
         };
         let blame_at = |index| if index == ranked { blame } else { Blame::Companion };

@@ -10,7 +10,6 @@ use dkvs_driver::read::cache::entry::Hit;
 use dkvs_metrics::Permit;
 use dkvs_resp::Version;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::jobs::Procedure;
 use tokio::time::Instant;
 
 use super::footprint::Footprint;

@@ -1,20 +1,22 @@
-//! `WATCH`: records the version of a register, or the *revisions* of some keys of a bundle, for `EXEC` to check. A
-//! revision is a random number that changes with each write of its key.
+//! `WATCH`: records the version of a register, or the state of some keys of a bundle, for `EXEC` to check.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::jobs::{Done, Job, Revisions, Watched};
+use dkvs_transaction::jobs::watched::Watched;
+use dkvs_transaction::jobs::{Done, Job};
 
 use super::Connection;
 use crate::commands::spec::Answer;
 use crate::keyspace::atomic::FETCH_VERSION;
 use crate::session::Watch;
 
-/// The limit on the memory of a connection's watched keys. `REVISION_LEN` estimates one key's memory beside its name.
+/// The limit on the memory of a connection's watched keys. `WATCHED_KEY_LEN` estimates one key's memory beside its name.
 const WATCHED_LEN_MAX: usize = 1 << 20;
-const REVISION_LEN: usize = 64;
+const WATCHED_KEY_LEN: usize = 64;
 
 type WatchedRegister = (RegisterName, Watched);
 
@@ -51,7 +53,7 @@ impl Connection {
         earlier: Option<WatchedRegister>,
     ) -> Result<WatchedRegister, Failure> {
         match (earlier, keyspace.register_of(keys)) {
-            (Some((_, Watched::Revisions(_))), _) => Err(Failure::ACROSS_DATABASES),
+            (Some((_, Watched::Keys(_))), _) => Err(Failure::ACROSS_DATABASES),
             (Some((earlier, version)), Some(name)) if earlier == name => Ok((earlier, version)),
             (Some(_), _) | (None, None) => Err(several_keys()),
             (None, Some(RegisterName { db, key })) => {
@@ -63,33 +65,29 @@ impl Connection {
         }
     }
 
-    /// Notes the revisions of the keys. A key that is watched already keeps its earlier revision.
+    /// Notes the state of the keys. A key that is watched already keeps its earlier one.
     async fn watch_in_bundle(
         &mut self,
         bundle: RegisterName,
         keys: &[Bytes],
         earlier: Option<WatchedRegister>,
     ) -> Result<WatchedRegister, Failure> {
-        let mut revisions = match earlier {
-            None => Revisions::new(),
-            Some((earlier, Watched::Revisions(revisions))) if earlier == bundle => revisions,
+        let mut watched = match earlier {
+            None => Vec::new(),
+            Some((earlier, Watched::Keys(watched))) if earlier == bundle => watched,
             Some(_) => return Err(Failure::ACROSS_DATABASES),
         };
-        let new = keys.iter().filter(|key| !revisions.contains_key(*key));
-        if revisions.keys().chain(new.clone()).map(|key| REVISION_LEN + key.len()).sum::<usize>()
-            > WATCHED_LEN_MAX
-        {
+        let mut names = BTreeSet::from_iter(watched.iter().map(|key| &key.name));
+        let new = Vec::from_iter(keys.iter().filter(|key| names.insert(key)));
+        if names.iter().map(|name| WATCHED_KEY_LEN + name.len()).sum::<usize>() > WATCHED_LEN_MAX {
             return Err(Failure::limit("the watched keys exceed maximum allowed size (1 MiB): watch fewer"));
         }
-        let job = Job::Watch {
-            keys: new.map(|key| Bytes::copy_from_slice(key)).collect(),
-            may_write: self.session.caller.may_write(),
-        };
+        let job = Job::Watch(new.into_iter().map(|key| Bytes::copy_from_slice(key)).collect());
         let watching = self.session.front_end().registers.transactions.run_job(bundle.clone(), job);
-        if let (Done::Revisions(added), _) = self.attend(watching).await? {
-            revisions.extend(added);
+        if let (Done::Watched(added), _) = self.attend(watching).await? {
+            watched.extend(added);
         }
-        Ok((bundle, Watched::Revisions(revisions)))
+        Ok((bundle, Watched::Keys(watched)))
     }
 }
 

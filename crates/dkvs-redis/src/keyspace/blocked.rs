@@ -1,4 +1,4 @@
-//! The queues of clients that are blocked on a key, in order of arrival.
+//! The queues of clients that are blocked on a plain register, in order of arrival. Those of a bundle wait at its writer.
 //!
 //! A key's queue watches the number of its elements. It wakes only as many clients as there are elements for, so a push
 //! wakes one client of a thousand. Front ends do not know each other's queues: their first clients race.
@@ -74,7 +74,6 @@ pub(crate) struct Waiter {
     names: Vec<QueueName>,
     ticket: u64,
     notify: Arc<Notify>,
-    _bytes: Permit,
 }
 
 impl Wanted {
@@ -113,17 +112,20 @@ impl Blocked {
         self.queues.lock().get(&name).map_or(0, |queue| queue.waiters.len())
     }
 
+    /// Reserves the memory for a client's wait, in a bundle too.
+    pub(crate) fn reserve(&self, wanted: &Wanted) -> Result<Permit, Failure> {
+        let lens =
+            wanted.count_commands.iter().map(|(key, command)| WAITER_LEN + key.len() + command.carried_len());
+        self.waiter_bytes.try_take(lens.sum()).ok_or(Failure::NO_WAITER_MEMORY)
+    }
+
     pub(crate) fn join(
         self: &Arc<Self>,
         registers: &Registers,
         Wanted { count_commands, count, wakes_on_error }: Wanted,
         db: u8,
         ticket: u64,
-    ) -> Result<Waiter, Failure> {
-        let lens = count_commands
-            .iter()
-            .map(|(key, count_command)| WAITER_LEN + key.len() + count_command.carried_len());
-        let _bytes = self.waiter_bytes.try_take(lens.sum()).ok_or(Failure::NO_WAITER_MEMORY)?;
+    ) -> Waiter {
         let mut names = Vec::with_capacity(count_commands.len());
         let notify = Arc::<Notify>::default();
         let mut queues = self.queues.lock();
@@ -131,7 +133,7 @@ impl Blocked {
             let name =
                 QueueName { register: RegisterName { db, key }, count_command: count_command.encode() };
             let queue = queues.entry(name.clone()).or_insert_with(|| {
-                let counts = registers.watch_count(name.register.clone(), count_command);
+                let counts = registers.watch_count(&name.register, count_command);
                 let watch =
                     tokio::spawn(self.clone().follow(name.clone(), counts, wakes_on_error)).abort_handle();
                 WaiterQueue { waiters: BTreeMap::new(), len: Ok(0), watch }
@@ -140,7 +142,7 @@ impl Blocked {
             queue.wake();
             names.push(name);
         }
-        Ok(Waiter { blocked: self.clone(), names, ticket, notify, _bytes })
+        Waiter { blocked: self.clone(), names, ticket, notify }
     }
 
     async fn follow(

@@ -7,12 +7,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Items, Reply};
-use dkvs_core::keyspace::{Keyspace, RegisterName};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_metrics::Permit;
+use dkvs_transaction::Wait;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Done, Job};
 use dkvs_transaction::reply_budget::Charged;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use crate::keyspace::atomic::Registers;
 use crate::tracking::TrackedCommand;
@@ -28,31 +32,33 @@ pub(crate) struct Popped {
 }
 
 impl Popped {
-    /// Pops from the first key in `claims` that has more elements than the number beside it, which is reserved for
-    /// clients that already wait. In a bundle that is one step. Registers are tried one after the other.
+    /// Pops from the first key of the bundle `db` that has elements, in one step. If none has, the pop waits at the
+    /// writer until its [`Wait`] times out.
+    pub(crate) fn take_in_bundle(
+        registers: &Arc<Registers>,
+        db: u8,
+        pop: &BlockingPop,
+        since: Instant,
+        tracked: Option<TrackedCommand>,
+    ) -> (Wait, BoxFuture<'static, Result<Self, Failure>>) {
+        let job = Job::Pop(Box::new(pop.clone()));
+        let (wait, running) =
+            registers.transactions.run_blocking(db, job, since, tracked.map(TrackedCommand::boxed));
+        let popping = async {
+            let (Done::Popped(key, reply), charge) = running.await? else { unreachable!("the job is a pop") };
+            Ok((key, (reply, charge)))
+        };
+        (wait, Self::guard(registers.clone(), db, pop.clone(), popping))
+    }
+
+    /// Pops from the first register in `claims` that has more elements than the number beside it, which is reserved for
+    /// clients that already wait. The registers are tried one after the other.
     pub(crate) async fn take_first(
         registers: &Arc<Registers>,
-        keyspace: Keyspace,
+        db: u8,
         pop: &BlockingPop,
         claims: Vec<(Bytes, usize)>,
-        tracked: Option<TrackedCommand>,
     ) -> Result<Option<Self>, Failure> {
-        let db = keyspace.db();
-        if let Some(register) = keyspace.shared_register() {
-            let running = registers.transactions.run_pipelined(
-                register,
-                Job::Pop(Box::new(pop.clone()), claims),
-                None,
-                tracked.map(TrackedCommand::boxed),
-            );
-            let popping = async {
-                let (Done::Popped(key, reply), charge) = running.await? else {
-                    unreachable!("the job is a pop")
-                };
-                Ok((key, (reply, charge)))
-            };
-            return Self::guard(registers.clone(), db, pop.clone(), popping).await.map(Some);
-        }
         for (key, claimed) in claims {
             let name = RegisterName { db, key: key.clone() };
             if claimed > 0
@@ -74,18 +80,22 @@ impl Popped {
 
     /// Runs a pop in a task, so that it finishes even if its caller stops waiting. Only its result says what to put
     /// back. A move has nothing to put back, so it is withdrawn instead.
-    async fn guard(
+    fn guard(
         registers: Arc<Registers>,
         db: u8,
         pop: BlockingPop,
         popping: impl Future<Output = Result<(Bytes, Charged<Reply>), Failure>> + Send + 'static,
-    ) -> Result<Self, Failure> {
+    ) -> BoxFuture<'static, Result<Self, Failure>> {
         let is_move = pop.is_move();
         let popped = async move {
             let (key, (reply, _charge)) = popping.await?;
             Ok(Self { name: RegisterName { db, key }, reply, pop, is_delivered: false, registers, _charge })
         };
-        if is_move { popped.await } else { tokio::spawn(popped).await.map_err(|_| Failure::STOPPING)? }
+        if is_move {
+            popped.boxed()
+        } else {
+            tokio::spawn(popped).map(|popped| popped.map_err(|_| Failure::STOPPING)?).boxed()
+        }
     }
 
     /// Whether this result completes the blocking command.
@@ -97,6 +107,11 @@ impl Popped {
     /// back.
     pub(crate) fn has_elements(&self) -> bool {
         self.elements().is_some() || matches!(self.reply, Reply::Bulk(_))
+    }
+
+    /// Whether dropping it puts anything back.
+    pub(crate) fn can_go_back(&self) -> bool {
+        self.elements().is_some()
     }
 
     /// Marks the elements as delivered to the client, so that they are not put back.

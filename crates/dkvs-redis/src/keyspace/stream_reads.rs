@@ -9,11 +9,13 @@ use std::sync::Arc;
 use dkvs_commands::{Reply, StreamRead};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_net::join::join_all;
+use dkvs_transaction::Wait;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::streams::{
-    CommandBuilder, STEP_CHANGED_LEN_MAX, enough_len, has_error, needs_check,
+    CommandBuilder, STEP_CHANGED_LEN_MAX, enough_len, has_error, has_news, needs_check,
 };
 use dkvs_transaction::jobs::{Done, Job};
+use tokio::time::Instant;
 
 use crate::keyspace::atomic::Registers;
 use crate::tracking::TrackedCommand;
@@ -40,11 +42,31 @@ pub(crate) async fn try_read(
         Some(bundle) => read_bundle(registers, &bundle, read, tracked).await?,
         None => read_registers(registers, keyspace.db(), read).await?,
     };
-    if has_error(&replies) || replies.iter().any(|reply| read.shows(reply)) {
+    if has_news(read, &replies) {
         return Ok(Some(replies));
     }
     read.anchor(&replies);
     Ok(None)
+}
+
+/// Waits at the writer of the bundle `db` until a read that has found nothing does, or its [`Wait`] times out.
+pub(crate) fn await_entries(
+    registers: &Registers,
+    db: u8,
+    read: &StreamRead,
+    since: Instant,
+) -> (Wait, impl Future<Output = Result<Option<Vec<Reply>>, Failure>> + use<>) {
+    let job =
+        Job::ReadStreams { read: Box::new(read.clone()), first: 0, changed_len_max: STEP_CHANGED_LEN_MAX };
+    let (wait, running) = registers.transactions.run_blocking(db, job, since, None);
+    let read = read.clone();
+    let found = async move {
+        let (Done::Streams(replies), _) = running.await? else {
+            unreachable!("the job is a read of streams")
+        };
+        Ok(has_news(&read, &replies).then_some(replies))
+    };
+    (wait, found)
 }
 
 async fn read_bundle(

@@ -58,7 +58,7 @@ pub(super) struct Told {
 impl Interest {
     pub(super) fn may_want_post(&mut self, post: &Post, now: Instant) -> bool {
         match post {
-            Post::Message(_, message) => self.may_want(&message.topic, now),
+            Post::Message(_, message) | Post::Event(_, message) => self.may_want(&message.topic, now),
             Post::Gap(_) => true,
         }
     }

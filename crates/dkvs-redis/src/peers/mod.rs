@@ -275,6 +275,11 @@ impl Peers {
         self.follow_ring().iter().find(|outbox| outbox.server == server).cloned()
     }
 
+    /// Like [`Self::own_name`], without the reason.
+    pub(crate) async fn reachable_name(&self) -> Option<String> {
+        self.own_name().await.ok()
+    }
+
     /// The name of the server through which the others reach this front end. It is found by sending an empty request to
     /// each server of this process.
     async fn own_name(&self) -> Result<String, Nameless> {
@@ -392,9 +397,9 @@ impl Peers {
         all.filter(|outbox| outbox.peer().is_up()).map(|outbox| outbox.server.clone()).collect()
     }
 
-    /// Where clients reach the front end of another server.
-    pub(crate) fn address_of(&self, server: &ServerName) -> Option<Address> {
-        self.outboxes.lock().by_name.get(server)?.0.peer().address
+    /// What is known of the front end of another server, if that takes clients.
+    pub(crate) fn taking_clients(&self, server: &ServerName) -> Option<Peer> {
+        Some(self.outboxes.lock().by_name.get(server)?.0.peer()).filter(Peer::takes_clients)
     }
 
     /// The first of these servers whose front end takes clients, unless this front end comes before it. In doubt it

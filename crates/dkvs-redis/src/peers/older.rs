@@ -43,7 +43,7 @@ pub(crate) fn posts(messages: Vec<Published>) -> Vec<Post> {
 
 fn old_message(post: Post) -> Published {
     match post {
-        Post::Message(Team::UNLIMITED, message) => message,
+        Post::Message(Team::UNLIMITED, message) | Post::Event(_, message) => message,
         Post::Gap(Gap { team: Team::UNLIMITED, channel, age_ms, .. }) => {
             old_gap(channel.name, age_ms.to_be_bytes())
         }

@@ -37,7 +37,7 @@ impl Peers {
         .await
     }
 
-    /// The receivers that a team's message on each channel would have at the other servers that are up.
+    /// The receivers that a team's message on each channel would have here and at the other servers that are up.
     pub(crate) async fn count_receivers(self: &Arc<Self>, team: Team, channels: &[Topic]) -> Vec<usize> {
         let now = Instant::now();
         let outboxes = self.follow_ring();
@@ -48,7 +48,8 @@ impl Peers {
         let ask = self.in_protocol(ChannelAsk::Receivers(team, channels.to_vec()));
         let answers =
             join_all(asked.map(|outbox| self.cluster.driver().ask_front_end(&outbox.server, ask.clone())));
-        let mut sums = vec![0; channels.len()];
+        let mut sums =
+            Vec::from_iter(channels.iter().map(|channel| self.subscriptions.deliveries(team, channel)));
         for answer in answers.await {
             if let Some(FrontEndAnswer::Counts(counts)) = answer {
                 sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as usize);
@@ -57,11 +58,14 @@ impl Peers {
         sums
     }
 
-    /// A team's subscribers of each channel and pattern at the other servers that are up.
+    /// A team's subscribers of each channel and pattern, here and at the other servers that are up.
     pub(crate) async fn take_census(self: &Arc<Self>, team: Team) -> BTreeMap<Topic, usize> {
         let mut census = BTreeMap::new();
         for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
             let all = Topic { kind, name: Bytes::from_static(b"*") };
+            for topic in self.subscriptions.topics(team, &all) {
+                census.insert(topic.clone(), self.subscriptions.subscribers(team, &topic));
+            }
             for (server, answer) in self.ask_each(&self.in_protocol(ChannelAsk::Topics(team, all))).await {
                 let topics = match answer {
                     Some(FrontEndAnswer::Topics(topics)) if !topics.is_empty() => topics,

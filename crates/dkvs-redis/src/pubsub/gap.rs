@@ -133,6 +133,9 @@ pub(crate) fn gap_of(post: &Post) -> Gap {
         Post::Message(team, message) => {
             Gap { team: *team, channel: message.topic.clone(), is_prefix: false, age_ms: 0 }
         }
+        Post::Event(_, event) => {
+            Gap { team: Team::UNLIMITED, channel: event.topic.clone(), is_prefix: false, age_ms: 0 }
+        }
         Post::Gap(gap) => gap.clone(),
     }
 }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use dkvs_commands::glob;
 use dkvs_metrics::Budget;
 use dkvs_proto::limits::LIST_LEN_MAX;
-use dkvs_proto::message::channels::{Gap, Post, Team};
+use dkvs_proto::message::channels::{EventSource, Gap, Post, Team};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
 use parking_lot::Mutex;
@@ -73,6 +73,8 @@ pub(crate) struct Subscriptions {
     undelivered: Budget,
     master_name: String,
     version: AtomicU64,
+    /// For each database, the [`EventSource::version`] of its last event.
+    event_versions: Mutex<BTreeMap<u8, u64>>,
 }
 
 /// The subscriptions of all teams to each name, by the id of their client.
@@ -94,7 +96,7 @@ pub(crate) fn message_len(message: &Published) -> usize {
 /// Like [`message_len`], for a post.
 pub(crate) fn post_len(post: &Post) -> usize {
     match post {
-        Post::Message(_, message) => message_len(message),
+        Post::Message(_, message) | Post::Event(_, message) => message_len(message),
         Post::Gap(gap) => ENTRY_LEN + gap.channel.name.len(),
     }
 }
@@ -130,7 +132,14 @@ pub(crate) fn may_be_truncated(topics: &[Topic]) -> bool {
 impl Subscriptions {
     pub(crate) fn new(budget: Budget, master_name: String) -> Self {
         let undelivered = Budget::new(budget.limit().max(WAITING_LEN_MAX));
-        Self { tables: Mutex::default(), budget, undelivered, master_name, version: AtomicU64::new(0) }
+        Self {
+            tables: Mutex::default(),
+            budget,
+            undelivered,
+            master_name,
+            version: AtomicU64::new(0),
+            event_versions: Mutex::default(),
+        }
     }
 
     /// Rises whenever a topic gets its first subscriber.
@@ -169,6 +178,10 @@ impl Subscriptions {
     pub(crate) fn deliver(&self, post: Post) -> usize {
         let (team, message) = match post {
             Post::Message(team, message) => (team, message),
+            Post::Event(source, event) => {
+                self.check_order(source);
+                (Team::UNLIMITED, event)
+            }
             Post::Gap(gap) => {
                 self.disconnect_concerned(&gap);
                 return 0;
@@ -186,6 +199,18 @@ impl Subscriptions {
             }
         }
         count
+    }
+
+    /// Disconnects the subscribers of a database's events, if an earlier writer's event comes after a later one's.
+    fn check_order(&self, EventSource { db, version }: EventSource) {
+        let is_late = self.event_versions.lock().insert(db, version) > Some(version);
+        for prefix in EVENT_PREFIXES.iter().filter(|_| is_late) {
+            let channel = Topic {
+                kind: TopicKind::Channel,
+                name: [prefix, format!("{db}__:").as_bytes()].concat().into(),
+            };
+            self.disconnect_concerned(&Gap { team: Team::UNLIMITED, channel, is_prefix: true, age_ms: 0 });
+        }
     }
 
     /// Disconnects the subscribers that may have missed a message on one of their topics.

@@ -1,7 +1,7 @@
-//! The subscribers at other servers, for a script that looks at the reply of its `PUBLISH`.
+//! The subscribers at all servers, for a script that looks at the reply of its `PUBLISH`.
 //!
 //! A script cannot wait for other servers, because it would hold up its register. So an attempt that publishes on a
-//! channel whose count it lacks is rolled back. The front end asks for the counts outside the register's queue, and
+//! channel whose count it lacks is rolled back. The script's own front end asks for the counts outside the register's queue, and
 //! runs the script again. Meanwhile the later commands of its connection wait.
 //!
 //! A script may publish on other channels in each attempt, as one does that takes their names from a counter. Then the
@@ -16,6 +16,7 @@ use dkvs_transaction::failure::Failure;
 use parking_lot::Mutex;
 
 use super::Invocation;
+use crate::commands::relayed::KnownCounts;
 use crate::peers::Peers;
 use crate::pubsub::try_match;
 
@@ -37,29 +38,43 @@ pub(crate) struct Counts(Mutex<Learned>);
 
 #[derive(Default)]
 struct Learned {
-    known: BTreeMap<Topic, usize>,
+    known: KnownCounts,
     /// The channels to ask for in the next query.
     missed: BTreeSet<Topic>,
     missed_len: usize,
     queries: usize,
-    /// The subscribers of each channel and pattern.
-    census: Option<BTreeMap<Topic, usize>>,
 }
 
 impl Counts {
-    /// The receivers of a message at other servers. `None` if the attempt has to be repeated for that.
+    pub(super) fn with(known: KnownCounts) -> Self {
+        Self(Mutex::new(Learned { known, ..Learned::default() }))
+    }
+
+    /// The receivers of a message. `None` if the attempt has to be repeated for that.
     pub(super) fn get(&self, channel: &Topic) -> Option<usize> {
+        let count = {
+            let KnownCounts { by_channel, census } = &self.0.lock().known;
+            by_channel.get(channel).copied().or_else(|| Some(receivers(census.as_ref()?, channel)))
+        };
+        if count.is_none() {
+            self.note_miss(channel);
+        }
+        count
+    }
+
+    pub(super) fn note_miss(&self, channel: &Topic) {
         let mut learned = self.0.lock();
-        if let Some(count) = learned.known.get(channel) {
-            return Some(*count);
-        }
-        if let Some(census) = &learned.census {
-            return Some(receivers(census, channel));
-        }
         if learned.missed_len < QUERY_LEN && learned.missed.insert(channel.clone()) {
             learned.missed_len += CHANNEL_LEN + channel.name.len();
         }
-        None
+    }
+
+    pub(super) fn known(&self) -> KnownCounts {
+        self.0.lock().known.clone()
+    }
+
+    pub(super) fn missed(&self) -> Vec<Topic> {
+        self.0.lock().missed.iter().cloned().collect()
     }
 }
 
@@ -90,12 +105,12 @@ pub(crate) async fn learn_missed(peers: &Arc<Peers>, scripts: &[Arc<Invocation>]
         has_learned = true;
         if learned.lock().queries == QUERIES_MAX {
             let census = peers.take_census(script.team()).await;
-            learned.lock().census = Some(census);
+            learned.lock().known.census = Some(census);
             continue;
         }
         let counts = peers.count_receivers(script.team(), &channels).await;
         let mut learned = learned.lock();
-        learned.known.extend(channels.into_iter().zip(counts));
+        learned.known.by_channel.extend(channels.into_iter().zip(counts));
         learned.missed_len = 0;
         learned.queries += 1;
     }

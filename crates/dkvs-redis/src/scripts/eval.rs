@@ -62,7 +62,11 @@ pub(crate) async fn parse_eval(
     let needs_counts = may_read_count && !front_end.peers.follow_ring().is_empty();
     let counts = needs_counts.then(Counts::default);
     let transcript = front_end.monitors.transcript();
-    Ok(Arc::new(Invocation { counts, transcript, ..Invocation::new(front_end, script, call) }))
+    Ok(Arc::new(Invocation {
+        counts,
+        transcript,
+        ..Invocation::new(front_end.subscriptions.clone(), script, call)
+    }))
 }
 
 impl RegisterJob {

@@ -50,7 +50,7 @@ pub(super) struct Host<'a, 'p> {
     /// The messages to publish after the commit.
     messages: Vec<Published>,
     messages_len: usize,
-    /// Whether a `PUBLISH` has replied without the subscribers of other servers.
+    /// Whether a `PUBLISH` has replied without its count.
     has_missed_count: bool,
     counted: Box<ScriptCalls>,
 
@@ -175,7 +175,7 @@ impl<'a, 'p> Host<'a, 'p> {
 
     fn run_without_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Result<Answer, Abort> {
         Ok(match (spec.name, words) {
-            ("time", _) => Ok(server::time_reply(Duration::from_millis(self.copy.use_time()))),
+            ("time", _) => Ok(server::time_reply(Duration::from_millis(self.copy.now()))),
             // Nothing is written before the script ends.
             ("wait", _) => Ok(Reply::Integer(0)),
             ("ping", [_]) => Ok(Reply::Status("PONG".into())),
@@ -204,11 +204,13 @@ impl<'a, 'p> Host<'a, 'p> {
             let text = format!("ERR the script had no effect: its messages have more than {len_max} bytes");
             return Err(Failure::new(FailureKind::Oversized, text));
         }
-        let here = self.invocation.subscriptions.deliveries(self.invocation.team(), &message.topic);
-        let elsewhere = self.invocation.counts.as_ref().map_or(Some(0), |counts| counts.get(&message.topic));
-        self.has_missed_count |= elsewhere.is_none();
+        let count = match &self.invocation.counts {
+            Some(counts) => counts.get(&message.topic),
+            None => Some(self.invocation.subscriptions.deliveries(self.invocation.team(), &message.topic)),
+        };
+        self.has_missed_count |= count.is_none();
         self.messages.push(message);
-        Ok(Reply::count(here + elsewhere.unwrap_or(0)))
+        Ok(Reply::count(count.unwrap_or(0)))
     }
 }
 

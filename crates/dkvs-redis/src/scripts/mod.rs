@@ -17,6 +17,7 @@ mod admission;
 mod reach;
 
 pub(crate) mod counts;
+pub(crate) mod relayed;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,8 @@ use tokio::time::Instant;
 use self::counts::Counts;
 use self::host::Host;
 use self::reach::{Abort, Reach};
-use crate::commands::forwarding::{ForwardedProcedure, ScriptCall};
-use crate::front_end::FrontEnd;
+use crate::commands::relayed::{RelayedProcedure, ScriptCall};
+
 use crate::monitors::Transcript;
 use crate::pubsub::Subscriptions;
 use crate::session::Allowed;
@@ -59,15 +60,18 @@ pub(crate) struct Invocation {
 }
 
 impl Invocation {
-    pub(crate) fn new(front_end: &FrontEnd, script: Arc<Script>, call: ScriptCall) -> Self {
-        Self {
-            script,
-            call,
-            subscriptions: front_end.subscriptions.clone(),
-            counts: None,
-            run_time: Mutex::default(),
-            transcript: None,
-        }
+    pub(crate) fn new(subscriptions: Arc<Subscriptions>, script: Arc<Script>, call: ScriptCall) -> Self {
+        Self { script, call, subscriptions, counts: None, run_time: Mutex::default(), transcript: None }
+    }
+
+    /// How long its Lua code has run so far, in all attempts.
+    pub(crate) fn run_time(&self) -> Duration {
+        *self.run_time.lock()
+    }
+
+    fn add_run_time(&self, time: Duration) {
+        let mut run_time = self.run_time.lock();
+        *run_time = run_time.saturating_add(time);
     }
 
     fn team(&self) -> Team {
@@ -129,20 +133,21 @@ impl Procedure for Invocation {
     }
 
     fn encode(&self) -> Option<Bytes> {
-        // The counts stay at this front end, and another one would not return the script's commands.
-        if self.counts.is_some() || self.transcript.is_some() {
-            return None;
-        }
-        Some(ForwardedProcedure::Script { sha: self.script.sha(), call: self.call.clone() }.encode())
+        let script = RelayedProcedure::Script {
+            sha: self.script.sha(),
+            call: self.call.clone(),
+            counts: self.counts.as_ref().map(Counts::known),
+            is_monitored: self.transcript.is_some(),
+        };
+        Some(script.encode())
     }
 
-    fn add_run_time(&self, time: Duration) {
-        let mut run_time = self.run_time.lock();
-        *run_time = run_time.saturating_add(time);
+    fn report(&self) -> Bytes {
+        self.encode_report()
     }
 
-    fn run_time(&self) -> Duration {
-        *self.run_time.lock()
+    fn absorb(&self, report: &[u8]) {
+        self.absorb_report(report);
     }
 
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {

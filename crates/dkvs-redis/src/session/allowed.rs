@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use dkvs_auth::DatabaseLimit;
 use dkvs_core::keyspace::Keyspace;
-use dkvs_proto::message::admin::StatedNumbering;
 use dkvs_proto::message::channels::Team;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use serde::{Deserialize, Serialize};
@@ -17,13 +16,11 @@ use crate::pubsub::{EVENT_PREFIXES, event_database, team_of};
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Allowed {
     limit: DatabaseLimit,
-    /// Only a front end of protocol 19 reads this, in a command that is forwarded to it.
-    numbering: StatedNumbering,
 }
 
 impl Allowed {
     pub(super) fn new(limit: DatabaseLimit) -> Self {
-        Self { limit, numbering: StatedNumbering::Bundles }
+        Self { limit }
     }
 
     pub(crate) fn has_keys(self, keyspace: Keyspace) -> bool {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use dkvs_auth::{Credential, Role};
 use dkvs_core::keyspace::RegisterName;
 use dkvs_resp::Version;
-use dkvs_transaction::jobs::Watched;
+use dkvs_transaction::jobs::watched::Watched;
 
 pub(crate) use self::allowed::Allowed;
 pub(crate) use self::caller::{Caller, FlushRight};

@@ -1,34 +1,27 @@
 //! `CLIENT TRACKING`: notifies the clients that cache a key when it may have changed.
 //!
 //! A front end has one [table] of the keys that its clients have read. Servers keep nothing. An invalidation takes its
-//! key out of the table, until the client reads it again. A connection with tracking on is a *reader*. Each bundle has
-//! a *follower*, a task that compares its versions. Keys outside bundles have none, and are called *unfollowed*.
+//! key out of the table, until the client reads it again. A connection with tracking on is a *reader*. The writer of a
+//! bundle tells each such front end of all its writes. Keys outside bundles have no writer, and are called *unfollowed*.
 //!
 //! | a key of | enters the table | a write through this front end | a write through another one |
 //! |---|---|---|---|
-//! | a bundle | when its transaction is decided | invalidates it at the commit | is found by the bundle's [follower](crate::keyspace::atomic) |
+//! | a bundle | when its transaction is decided | invalidates it before the write's reply | invalidates it when the writer's notes arrive |
 //! | any other database | with the reply | invalidates it before the write's reply | goes unnoticed, so the key is invalidated after [`UNFOLLOWED_FOR`] in any case |
 //!
-//! A key is also invalidated when it expires, and when the table is full and it is the oldest. With
-//! [`NOLOOP`](no_loop), a client's own write does not invalidate it. Clients with [broadcasts] need no table.
-
-mod reader;
-
-mod table;
-
-mod no_loop;
+//! A key is also invalidated when it expires, when its bundle gets another writer, and when the table is full and it is
+//! the oldest. With `NOLOOP`, a client's own write does not invalidate it. Clients with [broadcasts] need no table.
 
 mod broadcasts;
+mod reader;
+mod table;
 
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::BUNDLES;
-use dkvs_commands::transaction::Sighting;
+use dkvs_commands::transaction::KeyUse;
 use dkvs_metrics::Budget;
 use dkvs_metrics::memory::{self, Share};
 use parking_lot::Mutex;
@@ -38,8 +31,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::broadcasts::{Broadcasts, Written};
 pub(crate) use self::reader::{Reader, TrackedCommand};
-pub(crate) use self::table::Serial;
-use self::table::{Entry, Scope, Table};
+use self::table::{Entry, Scope, Serial, Table};
 use crate::clients::Client;
 
 /// How long a client may cache a key outside a bundle.
@@ -58,8 +50,6 @@ pub(crate) struct Tracking {
     /// The readers whose entries are still to be removed.
     gone: Mutex<Vec<u64>>,
     has_chores: Notify,
-    /// One signal for each database, which wakes its follower.
-    has_new_keys: [Notify; BUNDLES.end as usize],
     /// The number of readers now, and since the start.
     readers: AtomicUsize,
     admitted: AtomicU64,
@@ -76,7 +66,7 @@ impl Tracking {
             has_unfollowed: AtomicBool::new(false),
             gone: Mutex::default(),
             has_chores: Notify::new(),
-            has_new_keys: std::array::from_fn(|_| Notify::new()),
+
             readers: AtomicUsize::new(0),
             admitted: AtomicU64::new(0),
         })
@@ -138,9 +128,7 @@ impl Tracking {
         {
             self.has_chores.notify_one();
         }
-        if let Some(outdated) = table.insert(scope, key, entry) {
-            self.invalidate(table, outdated);
-        }
+        table.insert(scope, key, entry);
         while table.is_overfull()
             && let Some(oldest) = table.oldest()
         {
@@ -150,8 +138,7 @@ impl Tracking {
 
     fn invalidate_key(&self, scope: Scope, key: &Bytes, spared: Option<&TrackedCommand>) {
         let mut table = self.table.lock();
-        let spared =
-            spared.and_then(|spared| table.find(scope, key, spared.reader.id)).map(|(serial, _)| serial);
+        let spared = spared.and_then(|spared| table.find(scope, key, spared.reader.id));
         for serial in table.serials_of(scope, key) {
             if Some(serial) != spared {
                 self.invalidate(&mut table, serial);
@@ -193,12 +180,7 @@ impl Tracking {
     }
 
     pub(crate) fn add_unfollowed(&self, key: &[u8], tracked: &TrackedCommand) {
-        self.add(
-            &mut self.table.lock(),
-            Scope::Unfollowed,
-            key,
-            Entry::new(tracked, 0, Some(UNFOLLOWED_FOR)),
-        );
+        self.add(&mut self.table.lock(), Scope::Unfollowed, key, Entry::new(tracked, Some(UNFOLLOWED_FOR)));
         self.has_unfollowed.store(true, Ordering::Relaxed);
     }
 
@@ -219,73 +201,35 @@ impl Tracking {
         self.reader_count() > 0 && self.table.lock().first_in(Scope::Bundle(db)).is_some()
     }
 
-    /// Whether the bundle has a tracked key with one of these [orders](dkvs_commands::transaction::key_order), the
-    /// hashes by which its directory sorts keys.
-    pub(crate) fn has_key_among(&self, db: u8, orders: RangeInclusive<u64>) -> bool {
-        self.table.lock().among(Scope::Bundle(db), orders).next().is_some()
+    pub(crate) fn add_read(&self, db: u8, read: &KeyUse, tracked: &TrackedCommand) {
+        self.add(
+            &mut self.table.lock(),
+            Scope::Bundle(db),
+            &read.key,
+            Entry::until_expiry(tracked, read.ttl_ms),
+        );
     }
 
-    pub(crate) fn add_sighted(&self, db: u8, key: &[u8], tracked: &TrackedCommand, sighting: Sighting) {
-        self.add_followed(&mut self.table.lock(), db, key, Entry::sighted(tracked, sighting));
+    pub(crate) fn invalidate_written(&self, db: u8, key: &Bytes) {
+        self.invalidate_key(Scope::Bundle(db), key, None);
     }
 
-    /// Adds an entry, which the bundle's follower checks in its next pass.
-    fn add_followed(&self, table: &mut Table, db: u8, key: &[u8], entry: Entry) {
-        self.add(table, Scope::Bundle(db), key, entry);
-        self.has_new_keys[usize::from(db)].notify_one();
-    }
-
-    /// Completes when a key has been added since the last time.
-    pub(crate) async fn until_added(&self, db: u8) {
-        self.has_new_keys[usize::from(db)].notified().await;
-    }
-
-    /// Invalidates a key for all clients but that of `spared`.
-    pub(crate) fn invalidate_written(&self, db: u8, key: &Bytes, spared: Option<&TrackedCommand>) {
-        self.invalidate_key(Scope::Bundle(db), key, spared);
+    /// Invalidates a key for all clients but its writer, which has said `NOLOOP`. That one still hears of the next change.
+    pub(crate) fn follow_own_write(&self, db: u8, write: &KeyUse, writer: &TrackedCommand) {
+        let scope = Scope::Bundle(db);
+        self.invalidate_key(scope, &write.key, Some(writer));
+        let table = &mut *self.table.lock();
+        if table.find(scope, &write.key, writer.reader.id).and_then(|serial| table.remove(serial)).is_some() {
+            self.add(table, scope, &write.key, Entry::until_expiry(writer, write.ttl_ms));
+        }
     }
 
     pub(crate) async fn invalidate_bundle(&self, db: u8) {
         self.invalidate_each(|table| table.first_in(Scope::Bundle(db))).await;
     }
 
-    /// The *serial*, or sequence number, of the newest entry. All later entries get a higher one.
-    pub(crate) fn last_serial(&self) -> Serial {
-        self.table.lock().last_serial()
-    }
-
-    /// The orders of the keys whose entries have these serials.
-    pub(crate) async fn orders_of(&self, db: u8, mut serials: RangeInclusive<Serial>) -> BTreeSet<u64> {
-        let mut orders = BTreeSet::new();
-        while !serials.is_empty() {
-            let chunk = Vec::from_iter(self.table.lock().places(serials.clone()).take(CHUNK_COUNT));
-            let Some((last, ..)) = chunk.last() else { break };
-            serials = last + 1..=*serials.end();
-            let own = chunk.iter().filter(|(_, scope, _)| *scope == Scope::Bundle(db));
-            orders.extend(own.map(|(.., order)| order));
-            yield_now().await;
-        }
-        orders
-    }
-
-    /// The keys that have these orders, each once.
-    pub(crate) fn keys_with(&self, db: u8, orders: &[u64]) -> Vec<Bytes> {
-        let table = self.table.lock();
-        let entries = orders.iter().flat_map(|order| table.among(Scope::Bundle(db), *order..=*order));
-        let mut keys = Vec::from_iter(entries.map(|(key, _)| key.clone()));
-        keys.dedup();
-        keys
-    }
-
-    /// Invalidates the entries of a key that have read another `revision`, a number that each write of the key changes.
-    /// Entries after `last_serial` may have seen a later state than the caller, so they stay.
-    pub(crate) fn compare(&self, db: u8, key: &Bytes, revision: u64, last_serial: Serial) {
-        let mut table = self.table.lock();
-        for serial in table.serials_of(Scope::Bundle(db), key) {
-            let is_stale = |entry: &Entry| entry.revision != revision && !entry.is_shielded;
-            if serial <= last_serial && table.get(serial).is_some_and(is_stale) {
-                self.invalidate(&mut table, serial);
-            }
-        }
+    /// Empties a client's cache behind the reply to a command whose keys have not entered the table.
+    pub(crate) fn invalidate_reply(&self, command: &TrackedCommand) {
+        command.reader.invalidate(None, command.number, &self.undelivered);
     }
 }

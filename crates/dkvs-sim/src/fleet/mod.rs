@@ -150,7 +150,7 @@ impl Fleet {
         let client = Client::with_socket(self.network.port(local), (*ring).clone(), addresses, None, config)?;
         client.driver().link_locally(vec![(name(number), server.local())]).await;
         client.driver().set_wall_clock(server.cluster_clock());
-        client.driver().set_earliest_clock(server.earliest_clock());
+        client.driver().set_cluster_time(server.cluster_time());
         redis.inbox.watch(vec![server.metrics()]);
         let (connections, accepted) = mpsc::unbounded();
         let accepted = accepted.map(move |stream| Ok((Box::new(stream) as Box<dyn ByteStream>, local)));

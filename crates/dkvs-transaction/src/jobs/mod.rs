@@ -2,27 +2,26 @@
 
 pub mod calls;
 pub mod streams;
+pub mod watched;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{BlockingPop, Class, Command, Reply, StreamRead};
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_proto::message::front_end::{BatchId, Published};
+use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use self::calls::ScriptCalls;
-use self::streams::read_copy;
+use self::streams::{has_news, read_copy};
+use self::watched::{Watched, WatchedKey};
 use crate::failure::Failure;
-use crate::reply_budget::{Charged, values_len_max};
+use crate::reply_budget::values_len_max;
 use crate::tracked::Tracked;
+use crate::writer::AbsentKeys;
 
 /// The most *chunks*, bounded groups of keys, that one [`Job::Purge`] deletes. More would save syncs, but keep clients
 /// waiting longer.
@@ -37,51 +36,19 @@ pub(crate) struct Transaction {
     pub(crate) must_be_known: bool,
     /// Set if the client caches what the transaction reads, or wants no invalidations for what it writes.
     pub(crate) tracked: Option<Box<dyn Tracked>>,
-    /// Set if another front end has [forwarded](crate::forwarding) the transaction.
-    pub(crate) forwarded: Option<BatchMember>,
 }
 
-/// A transaction's place in a forwarded batch.
-#[derive(Clone, Copy)]
-pub(crate) struct BatchMember {
-    pub(crate) batch: BatchId,
-    pub(crate) index: usize,
+/// What a transaction needs beside its working copy.
+pub(crate) struct Surroundings<'a> {
+    /// The register's key.
+    pub(crate) key: &'a Bytes,
+    /// The register's version before any transaction of the batch has changed it.
+    pub(crate) version: u64,
+    /// `None` unless this front end is the bundle's writer.
+    pub(crate) absent_keys: Option<&'a AbsentKeys>,
+    /// Whether the transaction has waited for its keys before.
+    pub(crate) has_blocked: bool,
 }
-
-/// A transaction that waits in the queue of its register.
-pub(crate) struct QueuedTransaction {
-    pub(crate) transaction: Arc<Transaction>,
-    pub(crate) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
-    /// The id of the client's connection, if that may have other transactions in the queue.
-    pub(crate) pipeline: Option<u64>,
-    pub(crate) size: StepSize,
-    /// When a client of this front end has sent it. `None` if it has no such client.
-    pub(crate) arrived: Option<Instant>,
-}
-
-/// How a transaction runs. It begins as `Shared`, and the [decision table](crate::step::repeat) may move it to a later
-/// variant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StepSize {
-    /// In a batch with others.
-    Shared,
-    /// In a batch of its own, so that it gets only its own error.
-    Alone,
-    /// As a [long step](crate::long_step).
-    Long,
-}
-
-/// What `WATCH` has seen.
-#[derive(Clone, Serialize, Deserialize)]
-pub enum Watched {
-    /// The version of a register.
-    Version(u64),
-    /// Keys of a bundle.
-    Revisions(#[serde(with = "wire::keyed")] Revisions),
-}
-
-/// Watched keys of a bundle, each with its revision, which the key's next write changes.
-pub type Revisions = BTreeMap<Bytes, u64>;
 
 /// One piece of work in a transaction. On its way to another front end, `P` is an encoded procedure.
 #[derive(Clone, Serialize, Deserialize)]
@@ -98,16 +65,10 @@ pub enum Job<P = Arc<dyn Procedure>> {
     },
     /// Runs code with several commands.
     Procedure(P),
-    /// Finds the revisions of these keys of a bundle.
-    Watch {
-        /// The keys to watch.
-        #[serde(with = "wire::keys")]
-        keys: Vec<Bytes>,
-        /// Whether the client may write, so that absent keys get an entry.
-        may_write: bool,
-    },
-    /// Pops from the first of these keys of a bundle that has more elements than the number beside it.
-    Pop(Box<BlockingPop>, #[serde(with = "wire::keyed")] Vec<(Bytes, usize)>),
+    /// Begins to watch these keys of a bundle.
+    Watch(#[serde(with = "wire::keys")] Vec<Bytes>),
+    /// Pops from the first of its keys of a bundle that has elements.
+    Pop(Box<BlockingPop>),
     /// Reads streams of a bundle.
     ReadStreams {
         /// The streams, and what to read of them.
@@ -119,12 +80,16 @@ pub enum Job<P = Arc<dyn Procedure>> {
     },
     /// Deletes all keys of a bundle.
     Flush,
-    /// Deletes a bundle's expired keys, evicts others, and checkpoints its log if that is idle.
+    /// Counts the keys of a bundle that have an expiry.
+    CountExpiring,
+    /// Deletes a bundle's expired keys, and evicts others.
     Purge {
         /// The most chunks to delete of each sort.
         chunks: usize,
         /// What to evict.
         goals: Vec<EvictionGoal>,
+        /// Whether it also checkpoints the log, if that is idle.
+        checkpoints: bool,
     },
 }
 
@@ -151,18 +116,18 @@ pub trait Procedure: Send + Sync {
         None
     }
 
-    /// The procedure as another front end can run it, if one can.
+    /// The procedure as a bundle's writer can run it. `None` if its program never relays.
     fn encode(&self) -> Option<Bytes> {
         None
     }
 
-    /// Adds to its [`run_time`](Self::run_time) what it has taken at another front end.
-    fn add_run_time(&self, _time: Duration) {}
-
-    /// How long its Lua code has run so far, in all attempts.
-    fn run_time(&self) -> Duration {
-        Duration::ZERO
+    /// What the procedure has learned at the writer, beside its result, such as its run time.
+    fn report(&self) -> Bytes {
+        Bytes::new()
     }
+
+    /// Takes the [report](Self::report) of its copy at the writer.
+    fn absorb(&self, _report: &[u8]) {}
 
     /// Runs the procedure on the register with this `key`. After an error, the caller must roll back its changes.
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure>;
@@ -216,14 +181,12 @@ pub enum Done {
     Command(Reply),
     /// The result of a procedure.
     Procedure(Returned),
-    /// The revisions of the watched keys.
-    Revisions(#[serde(with = "wire::keyed")] Revisions),
+    /// The watched keys.
+    Watched(Vec<WatchedKey>),
     /// The key that had the elements, and the pop's reply.
     Popped(#[serde(with = "wire::bytes")] Bytes, Reply),
     /// A reply for each stream that was read.
     Streams(Vec<Reply>),
-    /// The encoded results of a forwarded transaction.
-    Forwarded(#[serde(with = "wire::bytes")] Bytes),
     /// The result of a purge.
     Purged {
         /// What another purge would do.
@@ -244,14 +207,6 @@ pub enum PurgeBacklog {
     Nothing,
 }
 
-impl QueuedTransaction {
-    /// Whether nobody waits for the transaction any more. Its commit must not begin then, because its client may have
-    /// resent it.
-    pub(crate) fn is_withdrawn(&self) -> bool {
-        self.caller.is_closed()
-    }
-}
-
 impl Returned {
     fn reply_len(&self) -> usize {
         self.answer.as_ref().map_or_else(|failure| failure.text().len(), dkvs_resp::Reply::payload_len)
@@ -265,8 +220,7 @@ impl Done {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
             Self::Procedure(returned) => returned.reply_len(),
             Self::Streams(replies) => replies.iter().map(Reply::carried_len).sum(),
-            Self::Forwarded(results) => results.len(),
-            Self::Revisions(_) | Self::Purged { .. } => 0,
+            Self::Watched(_) | Self::Purged { .. } => 0,
         }
     }
 
@@ -278,7 +232,7 @@ impl Done {
             }
             Self::Procedure(returned) => returned.answer.as_ref().is_ok_and(has_string),
             Self::Streams(_) => self.reply_len() > 0,
-            Self::Revisions(_) | Self::Forwarded(_) | Self::Purged { .. } => false,
+            Self::Watched(_) | Self::Purged { .. } => false,
         }
     }
 }
@@ -298,21 +252,22 @@ fn has_string(reply: &dkvs_resp::Reply) -> bool {
 
 impl Transaction {
     pub(crate) fn of(jobs: Vec<Job>) -> Self {
-        Self { jobs, watched: None, must_be_known: false, tracked: None, forwarded: None }
+        Self { jobs, watched: None, must_be_known: false, tracked: None }
     }
 
-    /// Runs the jobs. `version` is the register's version before any transaction of the batch changed it. After an
-    /// error, the caller must roll back the changes.
-    pub(crate) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
+    /// Runs the jobs. After an error, the caller must roll back the changes.
+    pub(crate) fn run(&self, copy: &mut WorkingCopy<'_>, surroundings: &Surroundings<'_>) -> Outcome {
+        let is_unchanged =
+            self.watched.as_ref().map_or(Ok(true), |watched| watched.holds(copy, surroundings));
         // After a page miss the watch's result is unreliable, so the jobs run anyway to report the pages that they
         // need.
-        if !self.is_unchanged(copy, version)? && !copy.has_missed() {
+        if !copy.has_missed() && !is_unchanged? {
             return Ok(Applied { results: None, replies_len: 0, effect: copy.effect() });
         }
         let mut results = Vec::with_capacity(self.jobs.len());
         let mut replies_len = 0;
         for job in &self.jobs {
-            let (done, len) = job.run(key, copy)?;
+            let (done, len) = job.run(copy, surroundings)?;
             replies_len += len;
             if replies_len > values_len_max() {
                 return Err(Failure::too_many_bytes("replies", values_len_max()));
@@ -330,6 +285,22 @@ impl Transaction {
         self.jobs.iter().any(Job::may_write)
     }
 
+    /// Whether it needs a writer even in a bundle that does not exist. Other transactions leave that as it is.
+    pub(crate) fn needs_writer(&self) -> bool {
+        let may_create = |job: &Job| job.may_write() && !matches!(job, Job::Flush | Job::Purge { .. });
+        self.jobs.iter().any(may_create) || self.tracked.as_ref().is_some_and(|tracked| tracked.is_cached())
+    }
+
+    /// Whether this is the outcome of a blocking command whose keys have nothing for it.
+    pub(crate) fn has_found_nothing(&self, outcome: &Outcome) -> bool {
+        let Ok(Applied { results: Some(results), .. }) = outcome else { return false };
+        match (&self.jobs[..], &results[..]) {
+            ([Job::Pop(_)], [Done::Popped(_, reply)]) => *reply == Reply::NilArray,
+            ([Job::ReadStreams { read, .. }], [Done::Streams(replies)]) => !has_news(read, replies),
+            _ => false,
+        }
+    }
+
     /// The SHA-1 of its first script.
     pub(crate) fn script_sha(&self) -> Option<&str> {
         self.procedures().find_map(Procedure::script_sha)
@@ -341,11 +312,6 @@ impl Transaction {
             .filter_map(|job| if let Job::Procedure(procedure) = job { Some(&**procedure) } else { None })
     }
 
-    /// Its command, if the client wants no invalidations for its own writes.
-    pub(crate) fn no_loop(&self) -> Option<&dyn Tracked> {
-        self.tracked.as_deref().filter(|tracked| tracked.has_no_loop())
-    }
-
     pub(crate) fn is_purge(&self) -> bool {
         matches!(self.jobs[..], [Job::Purge { .. }])
     }
@@ -355,10 +321,7 @@ impl Transaction {
         let Ok(Applied { results: Some(results), effect: Some(_), .. }) = outcome else {
             return Risk::Nothing;
         };
-        // The origin of a forwarded transaction learns its outcome from the receipt.
-        if self.forwarded.is_some()
-            || !self.jobs.iter().zip(results).any(|(job, done)| job.may_have_written(done))
-        {
+        if !self.jobs.iter().zip(results).any(|(job, done)| job.may_have_written(done)) {
             Risk::Nothing
         } else if self.must_be_known || results.iter().any(Done::has_data) {
             Risk::Data
@@ -367,18 +330,31 @@ impl Transaction {
         }
     }
 
-    /// Whether nobody has written a watched key.
-    fn is_unchanged(&self, copy: &mut WorkingCopy<'_>, version: u64) -> Result<bool, Failure> {
-        match &self.watched {
-            None => Ok(true),
-            Some(Watched::Version(watched)) => Ok(*watched == version && !copy.is_changed()),
-            Some(Watched::Revisions(revisions)) => {
-                let mut all_hold = true;
-                for (key, revision) in revisions {
-                    all_hold &= copy.has_revision(key, *revision)?;
-                }
-                Ok(all_hold)
+    /// What the client may lose, if not even its reply is known.
+    pub(crate) fn worst_risk(&self) -> Risk {
+        let has_no_data = |job: &Job| match job {
+            Job::Command { command, .. } => command.class() == Class::Short,
+            Job::Flush => true,
+            Job::Procedure(_)
+            | Job::Watch(_)
+            | Job::Pop(_)
+            | Job::ReadStreams { .. }
+            | Job::CountExpiring
+            | Job::Purge { .. } => false,
+        };
+        let may_have_written = |job: &Job| match job {
+            Job::ReadStreams { read, .. } => read.group.is_some(),
+            Job::Watch(_) | Job::Purge { .. } => false,
+            Job::Command { .. } | Job::Procedure(_) | Job::Pop(_) | Job::Flush | Job::CountExpiring => {
+                job.may_write()
             }
+        };
+        if !self.jobs.iter().any(may_have_written) {
+            Risk::Nothing
+        } else if self.jobs.iter().all(has_no_data) && !self.must_be_known {
+            Risk::Write
+        } else {
+            Risk::Data
         }
     }
 }
@@ -389,11 +365,10 @@ impl Job {
         match self {
             Self::Command { command, .. } => command.class() != Class::Read,
             Self::Procedure(procedure) => !procedure.is_read_only(),
-            Self::Watch { .. }
-            | Self::Pop(..)
-            | Self::ReadStreams { .. }
-            | Self::Flush
-            | Self::Purge { .. } => true,
+            Self::Watch(_) | Self::Pop(_) | Self::ReadStreams { .. } | Self::Flush | Self::Purge { .. } => {
+                true
+            }
+            Self::CountExpiring => false,
         }
     }
 
@@ -402,28 +377,33 @@ impl Job {
         match self {
             Self::Command { command, .. } => command.carried_len(),
             Self::Procedure(procedure) => procedure.carried_len(),
-            Self::Watch { .. }
-            | Self::Pop(..)
+            Self::Watch(_)
+            | Self::Pop(_)
             | Self::ReadStreams { .. }
             | Self::Flush
+            | Self::CountExpiring
             | Self::Purge { .. } => 0,
         }
     }
 
-    /// Whether the job may have made a write that matters to its client. The entries that `WATCH` writes for absent
-    /// keys do not matter, nor do the expired keys that a read deletes.
+    /// Whether the job may have made a write that matters to its client. The expired keys that a read deletes do
+    /// not.
     fn may_have_written(&self, done: &Done) -> bool {
         match self {
             Self::Command { command, .. } => command.class() != Class::Read,
             Self::Procedure(_) => matches!(done, Done::Procedure(returned) if returned.may_have_written),
-            Self::Pop(..) => done.has_data(),
+            Self::Pop(_) => done.has_data(),
             Self::ReadStreams { read, .. } => read.group.is_some(),
-            Self::Watch { .. } | Self::Purge { .. } => false,
+            Self::Watch(_) | Self::CountExpiring | Self::Purge { .. } => false,
             Self::Flush => true,
         }
     }
 
-    fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<(Done, usize), Failure> {
+    fn run(
+        &self,
+        copy: &mut WorkingCopy<'_>,
+        surroundings: &Surroundings<'_>,
+    ) -> Result<(Done, usize), Failure> {
         match self {
             Self::Command { key, command, count } => {
                 let reply = Failure::unless_limit(copy.run(key, command))?;
@@ -434,17 +414,16 @@ impl Job {
                 Ok((Done::Command(reply), len))
             }
             Self::Procedure(procedure) => {
-                let returned = procedure.run(key, copy)?;
+                let returned = procedure.run(surroundings.key, copy)?;
                 let messages = returned.messages.iter().map(|message| message.payload.len());
                 let len = returned.reply_len() + messages.sum::<usize>();
                 Ok((Done::Procedure(returned), len))
             }
-            Self::Watch { keys, may_write } => {
-                let watch = if *may_write { WorkingCopy::watch } else { WorkingCopy::watch_for_reads };
-                let with_revision = |key: &Bytes| watch(copy, key).map(|revision| (key.clone(), revision));
-                Ok((Done::Revisions(keys.iter().map(with_revision).collect::<Result<_, _>>()?), 0))
+            Self::Watch(keys) => {
+                let watched = keys.iter().map(|key| WatchedKey::of(key, copy, surroundings));
+                Ok((Done::Watched(watched.collect::<Result<_, _>>()?), 0))
             }
-            Self::Pop(pop, claims) => pop_first(copy, pop, claims),
+            Self::Pop(pop) => pop_first(copy, pop, surroundings.has_blocked),
             Self::ReadStreams { read, first, changed_len_max } => {
                 let done = Done::Streams(read_copy(copy, read, *first, *changed_len_max)?);
                 if read.group.is_none() {
@@ -457,10 +436,15 @@ impl Job {
                 copy.flush();
                 Ok((Done::Command(Reply::Ok), 0))
             }
-            Self::Purge { chunks, goals } => {
+            Self::CountExpiring => {
+                Ok((Done::Command(Reply::Integer(copy.count_expiring()?.cast_signed())), 0))
+            }
+            Self::Purge { chunks, goals, checkpoints } => {
+                // By this number the writer knows whether further purges may find anything.
+                copy.count_expiring()?;
                 let has_more_expired = copy.purge_chunks(*chunks)?;
                 let evicted = copy.evict(goals, *chunks)?;
-                let has_more_logged = copy.checkpoint();
+                let has_more_logged = *checkpoints && copy.checkpoint();
                 let backlog = if has_more_expired || evicted.has_more {
                     PurgeBacklog::Keys
                 } else if has_more_logged {
@@ -474,18 +458,23 @@ impl Job {
     }
 }
 
+/// As in Redis, a key of another type is an error at first, but does not end a wait.
 fn pop_first(
     copy: &mut WorkingCopy<'_>,
     pop: &BlockingPop,
-    claims: &[(Bytes, usize)],
+    has_blocked: bool,
 ) -> Result<(Done, usize), Failure> {
-    for (key, claimed) in claims {
+    for key in &pop.keys {
+        if !copy.has(key)? {
+            continue;
+        }
         let length = Failure::unless_limit(copy.run(key, &pop.length()))?;
-        let Reply::Integer(count) = length else { return Ok((Done::Popped(key.clone(), length), 0)) };
-        if usize::try_from(count).is_ok_and(|count| count > *claimed) {
+        if let Reply::Integer(1..) = length {
             let reply = copy.run_pop(pop, key)?;
             let len = reply.carried_len();
             return Ok((Done::Popped(key.clone(), reply), len));
+        } else if matches!(length, Reply::Error(_)) && !has_blocked {
+            return Ok((Done::Popped(key.clone(), length), 0));
         }
     }
     Ok((Done::Popped(Bytes::new(), Reply::NilArray), 0))

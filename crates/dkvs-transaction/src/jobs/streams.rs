@@ -56,6 +56,11 @@ pub fn needs_check(read: &StreamRead) -> bool {
     read.group.is_some() && read.keys.len() > 1
 }
 
+/// Whether these replies end the wait of a blocking read.
+pub fn has_news(read: &StreamRead, replies: &[Reply]) -> bool {
+    has_error(replies) || replies.iter().any(|reply| read.shows(reply))
+}
+
 /// Whether a stream has replied with an error.
 pub fn has_error(replies: &[Reply]) -> bool {
     replies.iter().any(|reply| matches!(reply, Reply::Error(_)))

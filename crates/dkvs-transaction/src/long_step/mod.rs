@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dkvs_commands::CommandError;
 use dkvs_commands::tree::{LongAttempt, StepLimits};
 use dkvs_driver::attempt::RegisterTransaction;
 use dkvs_metrics::memory::{self, Share};
@@ -31,7 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use self::kill_switch::KillSwitch;
-use crate::batch::{Batch, Ran};
+use crate::batch::{Batch, Sealed, Thread};
 use crate::failure::{Failure, FailureKind};
 use crate::jobs;
 use crate::machine::long_worker::{Event, LongWorker};
@@ -129,22 +130,26 @@ impl LongSteps {
 }
 
 impl LongStep<'_> {
-    /// Runs a batch of one transaction on the current snapshot. `None` if the snapshot is out of date. The result may
+    /// Runs and seals a batch of one transaction on the current snapshot. `None` if the snapshot is out of date. The result may
     /// be committed, so kills are refused from then until the next attempt.
     pub(crate) async fn run(
         &self,
         transaction: &mut RegisterTransaction,
-        batch: Arc<Batch>,
-    ) -> Result<Option<Ran>, Failure> {
+        mut batch: Batch,
+    ) -> Result<Option<(Batch, Result<Sealed, CommandError>)>, Failure> {
         self.check()?;
-        let pages = transaction.long_pages()?;
+        let pages = transaction.pages()?;
         let limits = self.steps.limits;
         let is_cancelled = Arc::<AtomicBool>::default();
         let _cancel = CancelOnDrop(is_cancelled.clone());
         let mut worker = LongWorker::start(move |ask| {
             let attempt = LongAttempt::new(limits, ask, is_cancelled);
             let pages = pages.with_long_attempt(attempt.with_value_len_max(memory::share(Share::StepValue)));
-            batch.run(&pages).expect("a long attempt fetches what it lacks, so it misses no page")
+            let sealed = batch.run(&pages, Thread::Worker).and_then(|_| batch.seal(&pages, Thread::Worker));
+            (
+                batch,
+                sealed.ok().flatten().expect("a long attempt fetches what it lacks, so it misses no page"),
+            )
         })?;
         loop {
             match timeout(TICK, worker.next()).await {
@@ -155,7 +160,7 @@ impl LongStep<'_> {
                 Ok(Ok(Event::Done(ran))) => {
                     self.check()?;
                     self.switch.refuse_kills()?;
-                    return Ok(Some(ran?));
+                    return Ok(Some(ran));
                 }
                 Ok(Err(failure)) => return Err(failure),
                 Err(_) => {}

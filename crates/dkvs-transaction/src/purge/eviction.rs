@@ -6,8 +6,8 @@
 //! | the bundle alone fits the budget, and stays clear of its own limit | the settings | any key with an expiry |
 //! | all caches of an owner fit its budget | that owner, who is asked in each poll | only keys that expire before the values of its other caches |
 //!
-//! A front end that has made a bundle grow pursues the goals itself, so eviction alternates with the writes wherever
-//! they arrive. From a bundle that nobody writes, the front end on duty evicts, and so do those of the owners.
+//! A writer that has made its bundle grow pursues the goals itself, so eviction alternates with the writes. For a bundle
+//! that nobody writes, the front end on duty begins the purges, and so do those of the owners.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +110,7 @@ impl Transactions {
 
     /// Whether a register is a bundle that is a cache.
     pub(crate) fn evicts_from(&self, name: &RegisterName) -> bool {
-        name.keyspace().shared_register().is_some() && self.bundle_sizes.eviction.covers(name.keyspace())
+        name.is_bundle() && self.bundle_sizes.eviction.covers(name.keyspace())
     }
 
     /// The goals of a register's next purge. It has none unless it is a cache.
@@ -155,7 +155,7 @@ impl Transactions {
             self.bundle_sizes.state(db).goals = goals;
             let began = Instant::now();
             while has_more && began.elapsed() < POLL_MAX {
-                has_more = self.purge_behind(&name).await != PurgeBacklog::Nothing;
+                has_more = self.purge_behind(&name, true).await != PurgeBacklog::Nothing;
             }
         }
     }

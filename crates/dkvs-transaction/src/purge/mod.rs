@@ -7,13 +7,15 @@
 //! |---|---|---|
 //! | after a batch that wrote many keys with an expiry | twice what that wrote | wait, so writers cannot outrun it |
 //! | before a refusal for a full bundle | until the transaction fits, or no key is due | wait |
-//! | in the [background](Transactions::purge_in_background) | all that is due | alternate with it |
+//! | in each tick of the [writer](crate::writer), while keys have an expiry | all that is due | alternate with it |
+//! | every few seconds, in the [background](Transactions::purge_in_background) | the same | the same |
 //!
 //! In a bundle that is a cache, each purge also [evicts](crate::purge::eviction) the keys that expire next. A batch of
 //! clients' transactions never evicts. Otherwise a reply could show a key as gone, although a full disk then refuses
 //! the commit.
 //!
-//! A purge also checkpoints the log of a bundle that nobody writes, until the log ends.
+//! The purge in the background also checkpoints the log of a bundle that nobody writes, until the log ends. And like any
+//! command, it gives the bundle a writer if that has none.
 //!
 //! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
 //! purging.
@@ -27,6 +29,7 @@ use std::time::Duration;
 
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::keyspace::RegisterName;
+use dkvs_core::ring::servers::ServerName;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
@@ -34,20 +37,15 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use crate::Transactions;
-use crate::failure::Failure;
-use crate::jobs::{
-    Done, Job, PURGE_CHUNKS_MAX, PurgeBacklog, QueuedTransaction, Results, StepSize, Transaction,
-};
-use crate::queue::Queue;
-use crate::reply_budget::Charged;
+
+use crate::jobs::{Done, Job, PURGE_CHUNKS_MAX, PurgeBacklog, Transaction};
+use crate::queue::{Answer, Caller, Queue, QueuedTransaction};
 
 /// The pause between two passes of the background purge.
-const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
+pub(crate) const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
 
 /// A checkpoint in the background rests this many times as long as it works, because reads wait for its commits.
 const REST_FACTOR: u32 = 3;
-
-type Purged = Result<Charged<Results>, Failure>;
 
 impl Transactions {
     /// Purges up to `chunks` chunks after a commit, to keep pace with what that commit has written.
@@ -68,10 +66,13 @@ impl Transactions {
     /// Purges ahead of all transactions in `queue`. Returns whether more can be purged.
     async fn purge_ahead(&self, queue: &mut Queue<'_>, chunks: usize, goals: &[EvictionGoal]) -> bool {
         for done in (0..chunks).step_by(PURGE_CHUNKS_MAX) {
-            let (purge, mut answer) = new_purge(PURGE_CHUNKS_MAX.min(chunks - done), goals.to_vec());
+            let (purge, mut answer) = new_purge(PURGE_CHUNKS_MAX.min(chunks - done), goals.to_vec(), false);
             queue.waiting.push_front(purge);
             let mut purged = answer.try_recv();
             while matches!(purged, Err(TryRecvError::Empty)) {
+                if queue.writer.is_lost {
+                    return false;
+                }
                 self.advance_boxed(queue).await;
                 purged = answer.try_recv();
             }
@@ -94,20 +95,20 @@ impl Transactions {
         let mut purges = BTreeMap::<u8, AbortHandle>::new();
         loop {
             sleep(BACKGROUND_PAUSE).await;
-            self.delete_unused_receipts();
+
             while tasks.try_join_next().is_some() {}
             purges.retain(|_, purge| !purge.is_finished());
             for db in self.bundles_to_purge().await {
-                purges.entry(db).or_insert_with(|| tasks.spawn(self.clone().purge_all(db)));
+                purges.entry(db).or_insert_with(|| tasks.spawn(self.clone().purge_all(db, true)));
             }
         }
     }
 
     /// Purges one bundle until nothing is due.
-    pub async fn purge_all(self: Arc<Self>, db: u8) {
+    pub(crate) async fn purge_all(self: Arc<Self>, db: u8, checkpoints: bool) {
         loop {
             let began = Instant::now();
-            match self.purge_behind(&RegisterName::of_bundle(db)).await {
+            match self.purge_behind(&RegisterName::of_bundle(db), checkpoints).await {
                 PurgeBacklog::Keys => {}
                 PurgeBacklog::Checkpoint => {
                     sleep((began.elapsed() * REST_FACTOR).min(BACKGROUND_PAUSE)).await;
@@ -118,14 +119,18 @@ impl Transactions {
     }
 
     /// Runs one purge behind the transactions that wait.
-    pub(crate) async fn purge_behind(self: &Arc<Self>, bundle: &RegisterName) -> PurgeBacklog {
-        let (purge, answer) = new_purge(PURGE_CHUNKS_MAX, self.eviction_goals(bundle));
+    pub(crate) async fn purge_behind(
+        self: &Arc<Self>,
+        bundle: &RegisterName,
+        checkpoints: bool,
+    ) -> PurgeBacklog {
+        let (purge, answer) = new_purge(PURGE_CHUNKS_MAX, self.eviction_goals(bundle), checkpoints);
         self.push(bundle.clone(), purge);
         answer.await.map_or(PurgeBacklog::Nothing, |purged| self.finish_purge(purged))
     }
 
     /// Records a purge's evictions. A failure ends the purging.
-    fn finish_purge(&self, purged: Purged) -> PurgeBacklog {
+    fn finish_purge(&self, purged: Answer) -> PurgeBacklog {
         let purged =
             purged.inspect_err(|failure| tracing::debug!(error = failure.text(), "cannot purge a bundle"));
         let Ok((Some(results), _)) = purged else { return PurgeBacklog::Nothing };
@@ -135,9 +140,18 @@ impl Transactions {
     }
 
     /// Whether this front end looks after the bundle. Only one does, so that the cost is the same for any number of
-    /// them: its [writer](Self::other_writer).
+    /// them.
     pub(crate) fn is_on_duty(&self, db: u8) -> bool {
-        self.cluster.ring().features().has_met() && self.other_writer(db).is_none()
+        self.cluster.ring().features().has_met() && self.other_on_duty(db).is_none()
+    }
+
+    /// The front end that looks after a bundle, unless it is this one. It is the first that is up, among those of the
+    /// owners and then of all servers.
+    pub fn other_on_duty(&self, db: u8) -> Option<ServerName> {
+        let ring = self.cluster.ring();
+        let servers = ring.servers();
+        let order = self.cluster.bundle_owners(db).into_iter().chain(servers.indices());
+        self.hooks.first_among(&mut order.filter_map(|index| Some(&servers.get(index)?.name)))
     }
 
     /// The bundles in this front end's care that have keys. It asks each server at most once, and only one owner about
@@ -161,17 +175,12 @@ impl Transactions {
     }
 }
 
-fn new_purge(chunks: usize, goals: Vec<EvictionGoal>) -> (QueuedTransaction, oneshot::Receiver<Purged>) {
-    let transaction = Transaction::of(vec![Job::Purge { chunks, goals }]);
+fn new_purge(
+    chunks: usize,
+    goals: Vec<EvictionGoal>,
+    checkpoints: bool,
+) -> (QueuedTransaction, oneshot::Receiver<Answer>) {
+    let transaction = Transaction::of(vec![Job::Purge { chunks, goals, checkpoints }]);
     let (caller, answer) = oneshot::channel();
-    (
-        QueuedTransaction {
-            transaction: Arc::new(transaction),
-            caller,
-            pipeline: None,
-            arrived: None,
-            size: StepSize::Alone,
-        },
-        answer,
-    )
+    (QueuedTransaction::new(transaction, Caller::Local(caller)), answer)
 }

@@ -1,16 +1,18 @@
 //! The transactions that wait for one register.
 //!
 //! Connections add their transactions to the [`Arrivals`], which all threads share. The register's task moves them to
-//! its own [`Queue`], and answers them from its front.
+//! its own [`Queue`], and runs or relays them from its front.
 //!
 //! A transaction is *withdrawn* once its connection has ended, and then does not run. That drops no write needlessly,
 //! because a connection outlives its client while its writes must continue. It ends earlier only if it was killed, had
 //! only reads left, or found no memory for its writes. A commit that has begun is never cancelled.
 
 mod clearance;
+mod queued;
 mod serve;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use dkvs_core::key_queue::KeyQueue;
 use dkvs_core::keyspace::RegisterName;
@@ -18,9 +20,11 @@ use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::batch::Ahead;
-use crate::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
+pub(crate) use self::queued::{Answer, Caller, NOT_RUN, QueuedTransaction, StepSize};
+use crate::failure::Failure;
+use crate::jobs::PURGE_CHUNKS_MAX;
 use crate::long_step::TICK;
+use crate::writer::Writer;
 
 /// The most ticks of the event loop for which a queue gathers transactions between two steps.
 const GATHERING_TICKS_MAX: usize = 8;
@@ -29,19 +33,28 @@ const GATHERING_TICKS_MAX: usize = 8;
 #[derive(Default)]
 pub(crate) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
 
-/// The transactions that a register's task has seen and not answered, in their order.
+/// The transactions that a register's task has seen and not run, in their order.
 pub(crate) struct Queue<'a> {
     pub(crate) name: RegisterName,
     pub(crate) waiting: VecDeque<QueuedTransaction>,
     pub(crate) purge_budget: PurgeBudget,
-    /// The next batch, if it has begun on the result of the last.
-    pub(crate) ahead: Option<Ahead>,
+    pub(crate) contention: Contention,
+    /// What the task of a bundle keeps between its steps. It stays empty for a plain register.
+    pub(crate) writer: Writer,
     arrivals: &'a Arrivals,
 }
 
 /// How many chunks (bounded groups) of expired or evictable keys to [purge](crate::purge) before a full bundle refuses
 /// the first transaction. `None` once nothing is left to purge, which makes the refusal final.
 pub(crate) struct PurgeBudget(Option<usize>);
+
+/// Whether others write the register too, so that each step should begin by reserving it. It affects only speed.
+#[derive(Default)]
+pub(crate) struct Contention {
+    pub(crate) is_contended: bool,
+    /// The version of this task's last commit.
+    written: Option<u64>,
+}
 
 impl Arrivals {
     /// Returns whether the register has no task yet. The caller must then start one.
@@ -52,11 +65,23 @@ impl Arrivals {
 
 impl<'a> Queue<'a> {
     pub(crate) fn new(name: RegisterName, arrivals: &'a Arrivals) -> Self {
-        Self { name, waiting: VecDeque::new(), purge_budget: PurgeBudget::FRESH, ahead: None, arrivals }
+        Self {
+            name,
+            waiting: VecDeque::new(),
+            purge_budget: PurgeBudget::FRESH,
+            contention: Contention::default(),
+            writer: Writer::default(),
+            arrivals,
+        }
     }
 
     pub(crate) fn take_arrivals(&mut self) {
         self.waiting.extend(self.arrivals.0.lock().take(&self.name, |_| true));
+    }
+
+    /// Puts transactions back at the front, in their order.
+    pub(crate) fn put_back(&mut self, all: impl DoubleEndedIterator<Item = QueuedTransaction>) {
+        all.rev().for_each(|queued| self.waiting.push_front(queued));
     }
 
     /// Lets the connections send their replies and read, for as long as each tick brings further transactions. Those
@@ -80,6 +105,11 @@ impl<'a> Queue<'a> {
         self.waiting.is_empty() && self.arrivals.0.lock().try_release(&self.name)
     }
 
+    /// How the first transaction runs.
+    pub(crate) fn first_size(&self) -> StepSize {
+        self.waiting.front().map_or(StepSize::Shared, |first| first.size)
+    }
+
     /// Sets how the first `count` transactions run from now on.
     pub(crate) fn set_size(&mut self, count: usize, size: StepSize) {
         for queued in self.waiting.iter_mut().take(count) {
@@ -95,6 +125,16 @@ impl<'a> Queue<'a> {
 
     pub(crate) fn drop_withdrawn(&mut self) {
         drop_withdrawn(&mut self.waiting);
+    }
+
+    /// Fails the transactions for which `failure_of` has a failure.
+    pub(crate) fn fail_where(&mut self, failure_of: impl Fn(&QueuedTransaction) -> Option<Failure>) {
+        for queued in std::mem::take(&mut self.waiting) {
+            match failure_of(&queued) {
+                Some(failure) => queued.fail(failure),
+                None => self.waiting.push_back(queued),
+            }
+        }
     }
 
     /// Returns once the first transaction is withdrawn. Meanwhile it drops the withdrawn transactions behind it, so
@@ -119,16 +159,32 @@ impl PurgeBudget {
     }
 }
 
+impl Contention {
+    /// Notes a step that has led from one version to another. The contention lasts while others write between the steps.
+    pub(crate) fn note_step(&mut self, before: u64, after: u64, had_conflict: bool) {
+        let has_missed_write = self.written.replace(after) != Some(before);
+        self.is_contended = had_conflict || self.is_contended && has_missed_write && before != after;
+    }
+}
+
 fn drop_withdrawn(waiting: &mut VecDeque<QueuedTransaction>) {
+    if !waiting.iter().any(QueuedTransaction::is_withdrawn) {
+        return;
+    }
     let mut ended_pipelines = BTreeSet::new();
-    waiting.retain(|queued| {
+    for queued in std::mem::take(waiting) {
+        let origin =
+            if let Caller::Origin(link, _) = &queued.caller { Some(Arc::as_ptr(link)) } else { None };
+        let pipeline = queued.pipeline.map(|id| (origin, id));
         // Another thread may be halfway through ending a connection, and have withdrawn only its first transactions.
         // The later ones must not run without them.
-        let has_ended =
-            queued.is_withdrawn() || queued.pipeline.is_some_and(|id| ended_pipelines.contains(&id));
-        if has_ended {
-            ended_pipelines.extend(queued.pipeline);
+        let has_ended = queued.is_withdrawn() || pipeline.is_some_and(|id| ended_pipelines.contains(&id));
+        // Only a writer can tell a pop that was relayed whether it has run.
+        if has_ended && (queued.relayed_as.is_none() || queued.is_unheard()) {
+            ended_pipelines.extend(pipeline);
+            queued.fail(NOT_RUN);
+        } else {
+            waiting.push_back(queued);
         }
-        !has_ended
-    });
+    }
 }

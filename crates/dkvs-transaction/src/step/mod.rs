@@ -1,47 +1,53 @@
-//! Makes the attempts at the first transactions of a queue: it reads a snapshot, runs a batch, and commits the result.
+//! Makes the attempts at the first transactions of a queue: it takes a snapshot, runs a batch, and commits the result.
+//!
+//! The [writer](crate::writer) of a bundle takes its own last commit as the snapshot. Any other step reads one, and runs
+//! only the transactions that have arrived before that read.
 //!
 //! The attempts at one step share a [`RegisterTransaction`], with its timeout, its fetched pages, and its reservation,
 //! during which the proposer holds back other changes. The step ends when the [table](crate::step::repeat) decides
-//! anything but another read. Its [`StepRunner`] makes it either a short step, which runs in a batch, or a long one,
-//! which runs alone with higher limits.
+//! anything but another read. It is either a short step, which runs a batch, or a [long one](crate::long_step), which
+//! runs one transaction with higher limits.
 //!
 //! Two repetitions never reach the table:
 //!
 //! | after | it repeats | in | until |
 //! |---|---|---|---|
-//! | a page miss | the attempt, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
+//! | a page miss | the transaction that has missed it | [`run`] | it has all its pages |
 //! | an unknown outcome | the same commit, which is applied once | [`undecided`] | nobody waits for it |
 
-mod ahead;
 mod commit;
-pub(crate) mod forecasts;
 pub(crate) mod repeat;
 mod run;
 pub(crate) mod undecided;
 
-use std::sync::Arc;
+use std::future::ready;
 
 use dkvs_commands::Reply;
-use dkvs_commands::transaction::Changes;
+use dkvs_commands::transaction::{StepKind, read_header};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_driver::attempt::RegisterTransaction;
 use dkvs_driver::register::RegisterSnapshot;
 use tokio::time::Instant;
 
-use self::ahead::take_ahead;
-use self::repeat::{Circumstances, Ended, Next, is_oversized, next};
-use self::run::StepRunner;
+use self::repeat::{Circumstances, Ended, Next, next};
 use crate::backpressure::{FETCH_SHORT, LongPermit};
-use crate::batch::{Batch, JOBS_MAX, Ran};
+use crate::batch::{Batch, Rules};
 use crate::failure::Failure;
-use crate::jobs::{Job, StepSize};
+use crate::jobs::Job;
+use crate::long_step::LongStep;
 use crate::long_step::kill_switch::KillSwitch;
-use crate::queue::Queue;
-use crate::{Transactions, reply_budget};
+use crate::queue::{Queue, StepSize};
+use crate::{Transactions, procedure_limits, reply_budget};
 
 struct Step<'a> {
     transactions: &'a Transactions,
     transaction: RegisterTransaction,
-    runner: StepRunner<'a>,
+    /// Set if this is a long step.
+    long_step: Option<LongStep<'a>>,
+    /// Covers the memory of long values in a short step.
+    _permit: Option<LongPermit>,
+    /// Whether the next attempt may take the writer's last commit as its snapshot.
+    may_assume: bool,
     /// How many of the step's attempts were slow.
     slow_attempts: usize,
     /// See [`Circumstances::may_purge`].
@@ -49,34 +55,62 @@ struct Step<'a> {
 }
 
 impl Transactions {
-    /// Runs one step for the first transactions of `queue`, which must not be empty. It commits at most once.
+    /// Runs one step for `queue`. It commits at most once.
     pub(crate) async fn run_step(&self, queue: &mut Queue<'_>) -> Next {
-        let first = &queue.waiting[0];
-        let is_long = first.size == StepSize::Long;
-        let switch = is_long.then(|| self.long_steps.list(queue.name.db, &first.transaction));
+        let first = queue.waiting.front().filter(|first| first.size == StepSize::Long);
+        let switch = first.map(|first| self.long_steps.list(queue.name.db, &first.transaction));
         let next = match Step::begin(self, queue, switch.as_deref()).await {
             Ok(step) => step.make_attempts(queue).await,
             Err(refusal) => refusal,
         };
         match switch.map(|switch| switch.refuse_kills()) {
-            // A script that is killed while it waits must not run again.
-            Some(Err(killed)) => Next::failure(1, killed),
-            Some(Ok(())) | None => next,
+            // A script that is killed while it waits must not run again. One that was relayed may have left the queue.
+            Some(Err(killed)) if queue.first_size() == StepSize::Long => Next::failure(1, killed),
+            Some(_) | None => next,
         }
     }
 
-    /// Waits for the memory that a step with long values needs. Returns `None` if its values are probably short.
-    async fn wait_for_memory(&self, queue: &Queue<'_>) -> Result<Option<LongPermit>, Failure> {
-        // Only long values wait for the reply budget. For those, this read returns the length instead of the value.
+    /// Waits while the replies that clients have not read take all their memory, unless the register's are short.
+    pub(crate) async fn wait_for_replies(&self, name: &RegisterName) -> Result<(), Failure> {
         if self.backpressure.replies.is_overdrawn() {
-            let read = self.cluster.register_named(&queue.name, None).run(&FETCH_SHORT).await?;
+            // For a long value, this read returns the length instead.
+            let read = self.cluster.register_named(name, None).run(&FETCH_SHORT).await?;
             if matches!(read.result, Reply::Integer(_)) {
                 reply_budget::admit(&self.backpressure.replies).await?;
             }
         }
-        let jobs = queue.waiting.iter().flat_map(|queued| &queued.transaction.jobs);
+        Ok(())
+    }
+
+    /// Waits for the memory that a step with long values needs. Returns `None` if its values are probably short.
+    async fn wait_for_memory(&self, queue: &Queue<'_>) -> Result<Option<LongPermit>, Failure> {
+        self.wait_for_replies(&queue.name).await?;
+        let begun = queue.writer.next.iter().flat_map(|batch| &batch.members).map(|member| &member.queued);
+        let jobs = begun.chain(&queue.waiting).flat_map(|queued| &queued.transaction.jobs);
         let len = jobs.map(Job::carried_len).fold(self.transacted_len.get(), usize::max);
         Ok(self.backpressure.admit_write(len).await)
+    }
+
+    /// How the next batch of `queue` runs on this snapshot.
+    fn rules(&self, queue: &Queue<'_>, snapshot: RegisterSnapshot, size: StepSize) -> Rules {
+        let term = queue.writer.term.clone();
+        let has_listeners = term.as_ref().is_some_and(|term| term.sessions.has_listeners());
+        Rules {
+            key: queue.name.key.clone(),
+            expiring_count: queue.writer.tip.as_ref().and_then(|tip| tip.expiring_count),
+            size,
+            cache_len: self.evicts_from(&queue.name).then(|| self.cache_len_max()),
+            has_tracked_keys: has_listeners
+                || snapshot.is_bundle && self.hooks.has_tracked_keys(queue.name.db),
+            procedure_limits: if size == StepSize::Long {
+                procedure_limits::long()
+            } else {
+                procedure_limits::short()
+            },
+            absences: self.cluster.absences().clone(),
+            term,
+            snapshot,
+        }
     }
 }
 
@@ -88,31 +122,48 @@ impl<'a> Step<'a> {
         switch: Option<&'a KillSwitch>,
     ) -> Result<Self, Next> {
         let permit = transactions.wait_for_memory(queue).await;
-        let permit = permit.map_err(|failure| Next::failure(queue.waiting.len(), failure))?;
+        let mut permit = permit.map_err(|failure| Next::failure(queue.waiting.len(), failure))?;
         let register =
             transactions.cluster.register_named(&queue.name, permit.as_ref().map(|permit| permit.timeout));
-        let forecast = transactions.forecasts.lock().take(&queue.name);
-        let (transaction, runner) = match switch {
-            None => (
-                RegisterTransaction::new(register.unless_held(), forecast),
-                StepRunner::Short { _permit: permit },
-            ),
+        let (transaction, long_step) = match switch {
+            None => {
+                let mut transaction = RegisterTransaction::new(register.unless_held());
+                if queue.contention.is_contended {
+                    transaction.reserve_first();
+                }
+                (transaction, None)
+            }
             Some(switch) => {
                 // A long step has memory of its own, and the long values of other keys must not wait for it.
-                drop(permit);
+                permit = None;
                 let long_step = transactions.long_steps.begin(switch).await;
                 let long_step = long_step.map_err(|failure| Next::failure(1, failure))?;
-                let mut transaction = RegisterTransaction::new(register, forecast);
+                let mut transaction = RegisterTransaction::new(register);
                 transaction.make_long(queue.waiting[0].transaction.may_write());
-                (transaction, StepRunner::Long(long_step))
+                (transaction, Some(long_step))
             }
         };
-        Ok(Self { transactions, transaction, runner, slow_attempts: 0, may_purge: false })
+        let may_assume = long_step.is_none() && !queue.contention.is_contended;
+        Ok(Self {
+            transactions,
+            transaction,
+            long_step,
+            _permit: permit,
+            may_assume,
+            slow_attempts: 0,
+            may_purge: false,
+        })
     }
 
     async fn make_attempts(mut self, queue: &mut Queue<'_>) -> Next {
         loop {
             let (Ok(ended) | Err(ended)) = self.attempt(queue).await;
+            if matches!(&ended, Ended::Unavailable { failure, .. } if failure.is_outage())
+                && queue.writer.term.is_some()
+            {
+                // Another front end may be better placed. The relayed transactions go back to their origins.
+                self.transactions.resign(queue).await;
+            }
             let next = next(&self.circumstances(queue), ended);
             if !matches!(next, Next::Reread) {
                 return next;
@@ -120,28 +171,36 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Makes one attempt. `Err` means that it ended before the commit.
+    /// Makes one attempt. `Err` means that it ended before the commit. Unless it is decided, it leaves its transactions
+    /// at the front of the queue.
     async fn attempt(&mut self, queue: &mut Queue<'_>) -> Result<Ended, Ended> {
-        let batch = Arc::new(self.read(queue).await?);
-        let (batch, ran) = match take_ahead(queue, &batch).await {
-            Some(ahead) => ahead,
-            None => (batch.clone(), self.run(queue, &batch).await?),
-        };
+        let mut batch = self.open(queue).await?;
+        self.may_purge = batch.rules.purges();
+        let began = Instant::now();
+        let sealed = self.run(queue, &mut batch).await;
+        self.slow_attempts += usize::from(self.kind().is_slow(began.elapsed()));
         let absences = self.transactions.cluster.absences();
-        if ran.slot.is_changed && !queue.await_clearance(ran.outcomes.len(), absences).await {
-            return Err(self.abandon(&batch).await);
+        let ended = match sealed {
+            Ok(sealed) if !sealed.slot.is_changed || batch.await_clearance(absences).await => {
+                return Ok(self.commit(queue, *batch, sealed).await);
+            }
+            Ok(_) => Ended::Abandoned,
+            Err(ended) => ended,
+        };
+        queue.undo(*batch);
+        if matches!(ended, Ended::Abandoned) {
+            queue.fail_refused(absences);
         }
-        Ok(self.commit(queue, &batch, ran).await)
+        self.transaction.abandon().await;
+        Err(ended)
     }
 
-    /// Ends the transaction without changes, which releases the register.
-    async fn abandon(&mut self, batch: &Batch) -> Ended {
-        drop(self.transaction.end(batch.snapshot.slot.clone(), Changes::default()).await);
-        Ended::Abandoned
+    fn kind(&self) -> StepKind {
+        if self.long_step.is_some() { StepKind::Long } else { StepKind::Short }
     }
 
     fn circumstances(&self, queue: &Queue<'_>) -> Circumstances {
-        let kind = self.runner.kind();
+        let kind = self.kind();
         Circumstances {
             kind,
             may_purge: self.may_purge,
@@ -151,65 +210,51 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Reads a snapshot, and chooses the transactions that run on it.
-    async fn read(&mut self, queue: &mut Queue<'_>) -> Result<Batch, Ended> {
+    /// Takes a snapshot, and returns the batch that runs on it. That may have begun during the last commit.
+    async fn open(&mut self, queue: &mut Queue<'_>) -> Result<Box<Batch>, Ended> {
         queue.take_arrivals();
-        // A read is current only for the transactions that arrived before it began, so only they fail with it.
-        let before_read = queue.waiting.len();
-        let snapshot = self.transaction.read().await;
-        let snapshot =
-            snapshot.map_err(|error| Ended::Unavailable { count: before_read, failure: error.into() })?;
-        // The *latecomers*, which arrived during the read, may still share the commit, which saves them a sync.
-        queue.take_arrivals();
-        // A snapshot that was guessed from the previous commit, and not read, predates all the transactions.
-        let older_len = if snapshot.is_guess { 0 } else { before_read };
-        let batch = Batch { older_len, timed_len: older_len, ..self.batch_from(queue, 0, snapshot) };
-        self.transactions.transacted_len.saw(batch.value_len());
-        self.may_purge = batch.purges;
-        Ok(batch)
-    }
-
-    /// The batch that begins with the queue's transaction at `start`. All its transactions are latecomers.
-    fn batch_from(&self, queue: &Queue<'_>, start: usize, snapshot: RegisterSnapshot) -> Batch {
-        let first = &queue.waiting[start];
-        let is_shared = first.size == StepSize::Shared;
-        let others = queue.waiting.range(start..).take(if is_shared { JOBS_MAX } else { 1 }).skip(1);
-        let others = others.take_while(|queued| queued.size == StepSize::Shared && !queued.is_withdrawn());
-        Batch {
-            key: queue.name.key.clone(),
-            transactions: [first].into_iter().chain(others).map(|it| it.transaction.clone()).collect(),
-            older_len: 0,
-            timed_len: 0,
-            snapshot,
-            // Only a bundle needs its expired keys deleted here. Servers themselves remove expired registers.
-            purges: is_shared && queue.name.keyspace().shared_register().is_some(),
-            cache_len: self.transactions.evicts_from(&queue.name).then(|| self.transactions.cache_len_max()),
-            has_tracked_keys: self.transactions.hooks.has_tracked_keys(queue.name.db),
-            may_become_long: self.runner.kind().can_become_long(),
-            procedure_limits: self.runner.procedure_limits(),
-        }
-    }
-
-    /// Runs the batch on a working copy of its snapshot.
-    async fn run(&mut self, queue: &mut Queue<'_>, batch: &Arc<Batch>) -> Result<Ran, Ended> {
-        let began = Instant::now();
-        let ran = self.runner.run(self.transactions, &mut self.transaction, batch, queue).await;
-        if queue.waiting[0].is_withdrawn() {
-            return Err(self.abandon(batch).await);
-        }
-        let count = batch.transactions.len();
-        let ran = ran.map_err(|failure| Ended::Refused { count, failure })?;
-
-        let kind = self.runner.kind();
-        self.slow_attempts += usize::from(kind.is_slow(began.elapsed()));
-
-        let ran = ran.ok_or(Ended::Outdated { count })?;
-        match &ran.outcomes[..] {
-            // The transaction may still succeed as a long step, so there is nothing to commit yet.
-            [Err(failure)] if kind.can_become_long() && is_oversized(failure) => {
-                Err(Ended::Refused { count: 1, failure: failure.clone() })
+        let writer = &mut queue.writer;
+        let may_assume = std::mem::take(&mut self.may_assume) && writer.term.is_some();
+        let snapshot = match writer.tip.as_ref().filter(|_| may_assume) {
+            Some(tip) => self.transaction.assume(tip.value.clone(), tip.version),
+            None => {
+                queue.undo_next();
+                self.read(queue).await?
             }
-            _ => Ok(ran),
+        };
+        if let Some(mut batch) = queue.writer.next.take() {
+            batch.rules.snapshot = snapshot;
+            return Ok(batch);
         }
+        let size = if self.long_step.is_some() { StepSize::Long } else { queue.first_size() };
+        let rules = self.transactions.rules(queue, snapshot, size);
+        self.transactions.transacted_len.saw(rules.value_len());
+        Ok(Box::new(Batch::new(rules)))
+    }
+
+    /// Reads a snapshot. In a bundle, it also checks that this front end may run commands.
+    async fn read(&mut self, queue: &mut Queue<'_>) -> Result<RegisterSnapshot, Ended> {
+        let count = queue.waiting.len();
+        let unavailable = |error: dkvs_driver::Error| Ended::Unavailable { count, failure: error.into() };
+        let snapshot = self.transaction.read().await.map_err(unavailable)?;
+        if !snapshot.is_bundle {
+            return Ok(snapshot);
+        }
+        let bundle = snapshot.slot.value.as_ref();
+        let may_run = match &queue.writer.term {
+            Some(term) => {
+                let header = self.transaction.run(|pages| ready(read_header(bundle, &pages))).await;
+                let header = header.map_err(unavailable)?.and_then(Result::ok).flatten();
+                header.is_some_and(|header| term.sessions.has_header(&header))
+            }
+            None => self.transactions.may_run_without_term(queue, bundle.is_some()),
+        };
+        if !may_run {
+            self.transaction.abandon().await;
+            self.transactions.resign(queue).await;
+            return Err(Ended::Abandoned);
+        }
+        self.transactions.follow(queue, &snapshot).await;
+        Ok(snapshot)
     }
 }

@@ -1,7 +1,7 @@
 //! Decides what follows an attempt. This is pure code: [`step`](crate::step) makes the attempts, and
 //! the [queue's task](crate::queue) acts on the decision.
 //!
-//! An *attempt* reads a snapshot of the register, runs a batch of transactions on it, and commits the result. Repeating
+//! An *attempt* takes a snapshot of the register, runs a batch of transactions on it, and commits the result. Repeating
 //! an attempt cannot give a transaction its effect twice, because an attempt changes only a working copy, and no reply
 //! leaves before the commit is decided. A transaction that is too large or too slow for a batch *becomes long*: it runs
 //! alone as a long step, which has higher limits and blocks other writers. A *purge* deletes expired keys of a bundle,
@@ -9,7 +9,7 @@
 //!
 //! | the attempt ended | and | next |
 //! |---|---|---|
-//! | decided | | reply |
+//! | decided | | go on, since its transactions have their replies |
 //! | outdated | it may be repeated | read again |
 //! | | it was too slow, with several transactions | separate them |
 //! | | it was too slow, with one | become long, or else reply `TRYAGAIN` |
@@ -17,8 +17,8 @@
 //! | | it had several transactions, or a purge beside its one | separate them |
 //! | | otherwise | reply with the error |
 //! | unavailable | | reply with the error |
-//! | unable to delete expired keys | every server considers them expired | reply |
-//! | | some may not yet | wait, in a batch of its own |
+//! | unable to delete keys that have just expired | it had a purge beside its transactions | separate them |
+//! | | otherwise | wait |
 //! | abandoned | | restart |
 //!
 //! Two errors are not final, whichever row has led to their reply:
@@ -53,38 +53,34 @@ pub(crate) struct Circumstances {
     pub(crate) is_stopping: bool,
 }
 
-/// How an attempt has ended. `count` and `outcomes` refer to the first transactions of the queue.
+/// How an attempt has ended. `count` refers to the first transactions of the queue.
 #[derive(Clone, Debug)]
 pub(crate) enum Ended {
-    /// The outcomes are final: the batch has committed, or has changed nothing. A transaction that was rolled back has
-    /// its error.
+    /// The batch has committed, or has changed nothing, and its transactions have their replies.
     Decided {
-        outcomes: Vec<Outcome>,
         /// How many chunks to purge afterwards, to keep pace with what the batch has written.
         chunks_owed: usize,
     },
-    /// Another writer has changed the register since the snapshot. Or the snapshot was only guessed from the previous
-    /// commit, and its pages were not cached.
+    /// Another writer has changed the register since the snapshot, or the owners no longer have its pages.
     Outdated { count: usize },
     /// An attempt or a commit has failed at a limit, a lost page or a full disk. One transaction may be the cause.
     Refused { count: usize, failure: Failure },
     /// The owners or the memory are not available, so each transaction would meet the same failure alone.
     Unavailable { count: usize, failure: Failure },
-    /// The batch has only read, and a full disk has refused to delete the expired keys that it found.
-    ExpiredKeysStay {
-        outcomes: Vec<Outcome>,
-        /// Whether another server may still consider one of these keys live.
-        is_expiry_fresh: bool,
-    },
-    /// Nobody waits for its result any more.
+    /// The batch has only read, and a full disk has refused to delete an expired key that another server may still
+    /// consider live.
+    ExpiryIsFresh { count: usize },
+    /// Nobody waits for its result any more, or another front end must run its transactions.
     Abandoned,
 }
 
 /// What the register's task does next.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Next {
-    /// Give the first transactions these outcomes, and then purge `chunks_owed` chunks.
-    Reply { outcomes: Vec<Outcome>, chunks_owed: usize },
+    /// Purge `chunks_owed` chunks, and begin the next step.
+    GoOn { chunks_owed: usize },
+    /// Give the first transactions these outcomes.
+    Reply(Vec<Outcome>),
     /// Make another attempt in the same step. It *reserves* the register, so that the proposer holds back other changes
     /// for a moment.
     Reread,
@@ -110,7 +106,7 @@ pub(crate) enum WaitFor {
 
 pub(crate) fn next(attempt: &Circumstances, ended: Ended) -> Next {
     match ended {
-        Ended::Decided { outcomes, chunks_owed } => attempt.reply(outcomes, chunks_owed),
+        Ended::Decided { chunks_owed } => Next::GoOn { chunks_owed },
 
         Ended::Outdated { .. } if !attempt.is_outpaced => Next::Reread,
         Ended::Outdated { count: 1 } if attempt.kind.can_become_long() => Next::BecomeLong,
@@ -125,10 +121,8 @@ pub(crate) fn next(attempt: &Circumstances, ended: Ended) -> Next {
 
         Ended::Unavailable { count, failure } => attempt.fail(count, failure),
 
-        Ended::ExpiredKeysStay { outcomes, is_expiry_fresh: false } => attempt.reply(outcomes, 0),
-        Ended::ExpiredKeysStay { .. } if !attempt.may_purge => Next::Wait(WaitFor::Expiry),
-        Ended::ExpiredKeysStay { outcomes, .. } => Next::Separate { count: outcomes.len() },
-
+        Ended::ExpiryIsFresh { .. } if !attempt.may_purge => Next::Wait(WaitFor::Expiry),
+        Ended::ExpiryIsFresh { count } => Next::Separate { count },
         Ended::Abandoned => Next::Restart,
     }
 }
@@ -141,37 +135,24 @@ pub(crate) fn is_oversized(failure: &Failure) -> bool {
 impl Next {
     /// Fails the first `count` transactions.
     pub(crate) fn failure(count: usize, failure: Failure) -> Self {
-        Self::Reply { outcomes: vec![Err(failure); count], chunks_owed: 0 }
+        Self::Reply(vec![Err(failure); count])
     }
 }
 
 impl Circumstances {
+    /// Replies with an error, unless waiting or purging may cure it.
     fn fail(&self, count: usize, failure: Failure) -> Next {
-        self.reply(vec![Err(failure); count], 0)
-    }
-
-    /// Replies, unless the first outcome is an error that waiting or purging may cure.
-    fn reply(&self, outcomes: Vec<Outcome>, chunks_owed: usize) -> Next {
-        let first_error = outcomes.first().and_then(|outcome| outcome.as_ref().err()).map(Failure::kind);
-        if first_error == Some(FailureKind::Held) && !self.is_stopping {
-            return Next::Wait(WaitFor::LongStep);
+        match (failure.kind(), self.purge_chunks) {
+            (FailureKind::Held, _) if !self.is_stopping => Next::Wait(WaitFor::LongStep),
+            (FailureKind::BundleFull, Some(chunks)) if count == 1 => Next::Purge { chunks },
+            _ => Next::failure(count, failure),
         }
-        // If later transactions have outcomes too, they have taken effect, so the first can no longer be retried before
-        // them.
-        if first_error == Some(FailureKind::BundleFull)
-            && outcomes.len() == 1
-            && let Some(chunks) = self.purge_chunks
-        {
-            return Next::Purge { chunks };
-        }
-        Next::Reply { outcomes, chunks_owed }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::Applied;
 
     /// The first attempt at a batch on a register.
     const SHORT: Circumstances = Circumstances {
@@ -184,7 +165,6 @@ mod tests {
     const LONG: Circumstances = Circumstances { kind: StepKind::Long, ..SHORT };
     const WITH_PURGE: Circumstances = Circumstances { may_purge: true, ..SHORT };
 
-    const DONE: Outcome = Ok(Applied { results: None, replies_len: 0, effect: None });
     const OVERSIZED: Failure = Failure::of(FailureKind::Oversized, "ERR too large");
     const DISK_FULL: Failure = Failure::of(FailureKind::NoSpace, "OOM the disk is full");
     const BUNDLE_FULL: Failure = Failure::of(FailureKind::BundleFull, "OOM the bundle is full");
@@ -195,27 +175,17 @@ mod tests {
         Circumstances { is_outpaced: true, ..attempt }
     }
 
-    fn decided(outcomes: &[Outcome]) -> Ended {
-        Ended::Decided { outcomes: outcomes.to_vec(), chunks_owed: 0 }
-    }
-
     fn refused(count: usize, failure: Failure) -> Ended {
         Ended::Refused { count, failure }
     }
 
-    fn expired_keys_stay(is_expiry_fresh: bool) -> Ended {
-        Ended::ExpiredKeysStay { outcomes: vec![DONE], is_expiry_fresh }
-    }
-
     fn reply(outcomes: &[Outcome]) -> Next {
-        Next::Reply { outcomes: outcomes.to_vec(), chunks_owed: 0 }
+        Next::Reply(outcomes.to_vec())
     }
 
     #[test]
-    fn a_commit_replies_and_leaves_its_debt_of_purges() {
-        let outcomes = vec![DONE, Err(Failure::SYNTAX)];
-        let ended = Ended::Decided { outcomes: outcomes.clone(), chunks_owed: 3 };
-        assert_eq!(next(&outpaced(SHORT), ended), Next::Reply { outcomes, chunks_owed: 3 });
+    fn a_commit_leaves_its_debt_of_purges() {
+        assert_eq!(next(&outpaced(SHORT), Ended::Decided { chunks_owed: 3 }), Next::GoOn { chunks_owed: 3 });
     }
 
     #[test]
@@ -261,14 +231,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_lets_a_read_reply_once_its_keys_have_expired_everywhere() {
-        assert_eq!(next(&WITH_PURGE, expired_keys_stay(false)), reply(&[DONE]));
-    }
-
-    #[test]
-    fn until_then_the_read_waits_in_a_batch_of_its_own() {
-        assert_eq!(next(&WITH_PURGE, expired_keys_stay(true)), Next::Separate { count: 1 });
-        assert_eq!(next(&SHORT, expired_keys_stay(true)), Next::Wait(WaitFor::Expiry));
+    fn a_read_that_cannot_delete_a_key_that_has_just_expired_waits_in_a_batch_of_its_own() {
+        assert_eq!(next(&WITH_PURGE, Ended::ExpiryIsFresh { count: 2 }), Next::Separate { count: 2 });
+        assert_eq!(next(&SHORT, Ended::ExpiryIsFresh { count: 1 }), Next::Wait(WaitFor::Expiry));
     }
 
     #[test]
@@ -285,12 +250,10 @@ mod tests {
 
     #[test]
     fn a_full_bundle_is_purged_before_it_refuses_a_transaction() {
-        let full = [Err(BUNDLE_FULL)];
-        assert_eq!(next(&SHORT, decided(&full)), Next::Purge { chunks: 4 });
+        assert_eq!(next(&SHORT, refused(1, BUNDLE_FULL)), Next::Purge { chunks: 4 });
         assert_eq!(next(&LONG, refused(1, BUNDLE_FULL)), Next::Purge { chunks: 4 });
-        assert_eq!(next(&Circumstances { purge_chunks: None, ..SHORT }, decided(&full)), reply(&full));
-
-        let with_another = [Err(BUNDLE_FULL), DONE];
-        assert_eq!(next(&SHORT, decided(&with_another)), reply(&with_another));
+        let purged = Circumstances { purge_chunks: None, ..SHORT };
+        assert_eq!(next(&purged, refused(1, BUNDLE_FULL)), reply(&[Err(BUNDLE_FULL)]));
+        assert_eq!(next(&SHORT, refused(2, BUNDLE_FULL)), Next::Separate { count: 2 });
     }
 }

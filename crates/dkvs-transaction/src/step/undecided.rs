@@ -6,7 +6,7 @@
 //! clients fail meanwhile.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
+
 use std::time::Duration;
 
 use dkvs_driver::Error;
@@ -14,9 +14,10 @@ use dkvs_driver::attempt::RegisterTransaction;
 use tokio::time::{Instant, sleep};
 
 use crate::RETRY_PAUSE;
+use crate::batch::Batch;
 use crate::failure::{Failure, FailureKind};
-use crate::jobs::{Outcome, QueuedTransaction, Risk, Transaction};
-use crate::queue::Queue;
+use crate::jobs::Risk;
+use crate::queue::{Caller, Queue, QueuedTransaction};
 
 const BEHIND_UNDECIDED: Failure = Failure::of(
     FailureKind::Unavailable,
@@ -26,104 +27,91 @@ const BEHIND_UNDECIDED: Failure = Failure::of(
 /// The answer to a commit: the new version, or `None` after a conflict.
 pub(crate) type Sent = Result<Option<u64>, Error>;
 
-/// A commit that may take effect now, later or never.
-pub(crate) struct Undecided<'a> {
-    /// Why its outcome is unknown.
-    pub(crate) reason: &'a (dyn Display + Sync),
-    /// The error for the transactions that have written.
+/// Writes that may take effect now, later or never.
+pub(crate) struct Undecided {
+    /// The error for the transactions that may have written.
     pub(crate) unknown: Failure,
-    /// Whether another try may still reveal its outcome.
+    /// The error for the others.
+    pub(crate) harmless: Failure,
+    /// Whether another try may still reveal the outcome.
     pub(crate) can_be_learned: bool,
-    /// The time since the commit first failed.
+    /// The time since the first failure.
     pub(crate) age: Duration,
+    /// How long a client waits if it would lose no data.
+    pub(crate) write_wait_max: Duration,
 }
 
-/// Resends a commit while its outcome is unknown. Returns `None` once nobody waits for it. `outcomes` belong to the
-/// commit's transactions, which are at the front of `queue`.
-pub(crate) async fn await_outcome(
+/// Resends the commit of `batch` while its outcome is unknown. Returns `None` once nobody waits for it. The members that
+/// wait no longer get their errors, and stay in the batch without a caller.
+pub(super) async fn await_outcome(
     transaction: &mut RegisterTransaction,
     mut sent: Sent,
     queue: &mut Queue<'_>,
-    outcomes: &mut Vec<Outcome>,
+    batch: &mut Batch,
 ) -> Option<Sent> {
     let since = Instant::now();
     while let Err(Error::Unknown(report)) = &sent {
         let undecided = Undecided {
-            reason: report,
             unknown: Error::Unknown(report.clone()).into(),
+            // The transaction has only read, but it may have seen writes of the batch that never take effect.
+            harmless: Failure::new(
+                FailureKind::Unavailable,
+                format!("TRYAGAIN the command has shared its step with a write, and {report}"),
+            ),
             can_be_learned: transaction.is_undecided(),
             age: since.elapsed(),
+            write_wait_max: queue.name.keyspace().outage().write_wait_max(),
         };
-        undecided.fail_those_not_waiting(queue, outcomes, Transaction::risk);
-        if outcomes.is_empty() {
+        let risks = batch
+            .members
+            .iter()
+            .map(|member| (&member.queued, member.queued.transaction.risk(&member.outcome)));
+        let failures = undecided.failures(&Vec::from_iter(risks));
+        let mut waiting_pipelines = BTreeSet::new();
+        let is_awaited = failures.contains(&None);
+        for (member, failure) in batch.members.iter_mut().zip(failures) {
+            match failure {
+                Some(failure) => member.queued.give_up(failure),
+                None => waiting_pipelines.extend(member.queued.pipeline),
+            }
+        }
+        if !is_awaited {
             return None;
         }
+        // The transactions behind the commit stay queued only if their pipeline waits anyway.
+        queue.take_arrivals();
+        queue.fail_where(|queued| {
+            let is_beside_waiting = queued.pipeline.is_some_and(|id| waiting_pipelines.contains(&id));
+            (!is_beside_waiting).then_some(BEHIND_UNDECIDED)
+        });
         sleep(RETRY_PAUSE).await;
         sent = transaction.resend().await;
     }
     Some(sent)
 }
 
-impl Undecided<'_> {
-    /// Fails the transactions that wait no longer, and removes them and their outcomes. `outcomes` has what is known of
-    /// each transaction of the commit.
-    pub(crate) fn fail_those_not_waiting<T>(
-        &self,
-        queue: &mut Queue<'_>,
-        outcomes: &mut Vec<T>,
-        risk: impl Fn(&Transaction, &T) -> Risk,
-    ) {
-        queue.take_arrivals();
-        let write_wait_max = queue.name.keyspace().outage().write_wait_max();
-        let queue = &mut queue.waiting;
-        let behind = queue.split_off(outcomes.len());
-        let waits = |queued: &QueuedTransaction, outcome: &T| {
-            self.is_worth_waiting(risk(&queued.transaction, outcome), write_wait_max)
-                && !queued.is_withdrawn()
+impl Undecided {
+    /// The error for each of these transactions that waits no longer.
+    pub(crate) fn failures(&self, all: &[(&QueuedTransaction, Risk)]) -> Vec<Option<Failure>> {
+        let waits = |(queued, risk): &(&QueuedTransaction, Risk)| {
+            self.is_worth_waiting(*risk) && matches!(queued.caller, Caller::Local(_)) && !queued.is_unheard()
         };
-        let waiting = queue.iter().zip(&*outcomes).filter(|(queued, outcome)| waits(queued, outcome));
-        let waiting_pipelines: BTreeSet<u64> = waiting.filter_map(|(queued, _)| queued.pipeline).collect();
-        let is_beside_waiting =
-            |queued: &QueuedTransaction| queued.pipeline.is_some_and(|id| waiting_pipelines.contains(&id));
-
-        for (queued, outcome) in std::mem::take(queue).into_iter().zip(std::mem::take(outcomes)) {
-            if waits(&queued, &outcome) || is_beside_waiting(&queued) {
-                queue.push_back(queued);
-                outcomes.push(outcome);
-            } else {
-                let failure = self.failure(risk(&queued.transaction, &outcome));
-                drop(queued.caller.send(Err(failure)));
-            }
-        }
-        // The transactions behind the commit stay queued if nobody waits for it any more, or if their pipeline waits
-        // anyway.
-        for queued in behind {
-            if outcomes.is_empty() || is_beside_waiting(&queued) {
-                queue.push_back(queued);
-            } else {
-                drop(queued.caller.send(Err(BEHIND_UNDECIDED)));
-            }
-        }
+        let waiting_pipelines: BTreeSet<u64> =
+            all.iter().filter(|it| waits(it)).filter_map(|(queued, _)| queued.pipeline).collect();
+        let failure = |member @ (queued, risk): &(&QueuedTransaction, Risk)| {
+            let is_beside_waiting = queued.pipeline.is_some_and(|id| waiting_pipelines.contains(&id));
+            let failure = if *risk == Risk::Nothing { &self.harmless } else { &self.unknown };
+            (!waits(member) && !is_beside_waiting).then(|| failure.clone())
+        };
+        all.iter().map(failure).collect()
     }
 
-    fn is_worth_waiting(&self, risk: Risk, write_wait_max: Duration) -> bool {
+    fn is_worth_waiting(&self, risk: Risk) -> bool {
         self.can_be_learned
             && match risk {
                 Risk::Nothing => false,
-                Risk::Write => self.age < write_wait_max,
+                Risk::Write => self.age < self.write_wait_max,
                 Risk::Data => true,
             }
-    }
-
-    fn failure(&self, risk: Risk) -> Failure {
-        match risk {
-            // The transaction has only read, but it may have seen writes of the batch that never take effect. So its
-            // reply cannot be sent.
-            Risk::Nothing => Failure::new(
-                FailureKind::Unavailable,
-                format!("TRYAGAIN the command has shared its step with a write, and {}", self.reason),
-            ),
-            Risk::Write | Risk::Data => self.unknown.clone(),
-        }
     }
 }

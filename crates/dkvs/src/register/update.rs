@@ -7,7 +7,6 @@ use dkvs_commands::transaction::{AttemptPages, Changes};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
 use dkvs_core::register::{SHORT_STRING_LEN_MAX, STRING_LEN_MAX, Value};
 use dkvs_driver::attempt::RegisterTransaction;
-use dkvs_driver::attempt::forecast::Forecast;
 
 use super::{Changed, Register, RegisterError};
 
@@ -35,7 +34,8 @@ impl Register {
             Ok(after)
         };
         // Nothing is known about other writers, and a conflict would make `change` run twice. So they have to wait.
-        let mut transaction = RegisterTransaction::new(self.driver.clone(), Forecast::CONTENDED);
+        let mut transaction = RegisterTransaction::new(self.driver.clone());
+        transaction.reserve_first();
         loop {
             let snapshot = transaction.read().await?;
             let get = |pages: AttemptPages| {

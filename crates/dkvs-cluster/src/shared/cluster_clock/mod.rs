@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::clocks::ReadTime;
 use dkvs_core::register::clocks::{Clocks, TOLERANCE_MS, Time, WITNESSES_MAX};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all_local;
@@ -106,7 +107,12 @@ impl ClusterClock {
         Arc::new(move || clock.read(|time| time.now))
     }
 
-    pub(crate) fn as_earliest_clock(self: &Arc<Self>) -> WallClock {
+    pub(crate) fn as_time(self: &Arc<Self>) -> ReadTime {
+        let clock = self.clone();
+        Arc::new(move || clock.time())
+    }
+
+    fn as_earliest_clock(self: &Arc<Self>) -> WallClock {
         let clock = self.clone();
         Arc::new(move || clock.read(|time| time.earliest))
     }

@@ -132,7 +132,7 @@ pub(crate) fn chunks_of(count: usize, len: usize, limits: PageLimits) -> usize {
 ///
 /// This repeats the descent of [`Tree`] for speed, since nearly each command pays for it. It neither counts positions
 /// nor keeps its path, and so takes about a quarter of the instructions.
-pub(crate) fn look_up_quickly(
+fn look_up_quickly(
     root: Child,
     name: &[u8],
     read: impl Fn(Option<&Page>, PageId) -> Option<Page>,

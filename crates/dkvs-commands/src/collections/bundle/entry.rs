@@ -6,8 +6,8 @@
 //!   expiry    u64 timeline and expiry | u8 0 | name
 //! ```
 //! Integers are big-endian. Entries sort by their first eight bytes, and then by name. So all keys come first, then the
-//! expiries of values, and then those of *placeholders*, which `WATCH` writes for absent keys. Each of the two lists of
-//! expiries is a *timeline*.
+//! expiries of values, and then those of *placeholders*, which are entries without a value. Each of the two lists of
+//! expiries is a *timeline*. Only releases up to 0.6.0 have written placeholders that expire.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -18,11 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const EXPIRY_FLAG: u8 = 0x40;
 const KIND_BITS: u8 = 0x3f;
 
-/// The kind of an entry without a value, which `WATCH` has made so that an absent key has a revision.
+/// The kind of an entry without a value.
 const PLACEHOLDER: Kind = Kind(0);
-
-/// The revision of an absent key without a placeholder.
-pub(crate) const ABSENT_REVISION: u64 = 0;
 
 /// The name of the *anchor*: a placeholder that keeps a bundle from being empty, so that its descriptor, which holds
 /// the flags for keyspace events, still exists.
@@ -48,11 +45,6 @@ pub(crate) enum Timeline {
 }
 
 impl KeyRecord {
-    pub(crate) fn placeholder(revision: u64, expires: WallMs) -> Self {
-        let value = Value { kind: PLACEHOLDER, bytes: Bytes::new(), expires: Some(expires) };
-        Self { value, revision, timekeeper: 0 }
-    }
-
     pub(crate) fn anchor() -> Self {
         let value = Value { kind: PLACEHOLDER, bytes: Bytes::new(), expires: None };
         Self { value, revision: 1, timekeeper: 0 }
@@ -68,6 +60,11 @@ impl KeyRecord {
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
         self.value.kind == PLACEHOLDER
+    }
+
+    /// Whether it is that of a key with an expiry.
+    pub(crate) fn is_expiring(&self) -> bool {
+        !self.is_placeholder() && self.value.expires.is_some()
     }
 
     /// The name and the record of a key's entry. `None` for any other bytes, such as the entry of an expiry.

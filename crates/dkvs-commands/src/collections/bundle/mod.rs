@@ -9,13 +9,15 @@
 //! each write, and a *flat* value is one that is short enough to lie in its entry. No page belongs to the trees of two
 //! keys. Servers only store the directory: a bundle's commands run in a front end, on a working copy.
 //!
-//! While a bundle is being written, its newest keys are in its [log], and not yet in the directory.
+//! While a bundle is being written, its newest keys are in its [log], and not yet in the directory. The head of
+//! the log also names the bundle's [writer].
 
 pub(crate) mod entry;
 
 pub(crate) mod directory;
 
 pub(crate) mod log;
+pub(crate) mod writer;
 
 pub(crate) mod eviction;
 

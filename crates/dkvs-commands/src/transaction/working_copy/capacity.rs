@@ -23,6 +23,7 @@ use crate::error::CommandError;
 const RESERVE_DIVISOR: usize = 32;
 
 /// What the present transaction does to the size.
+#[derive(Clone)]
 pub(super) struct Growth {
     /// How many reserves still fit the bundle's free space.
     reserves_left: usize,

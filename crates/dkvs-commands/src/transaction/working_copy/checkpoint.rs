@@ -65,6 +65,7 @@ const DENSE_KEYS_MAX: u64 = 1 << 22;
 const BULK_LEN: usize = 512 << 10;
 
 /// How an attempt logs and checkpoints.
+#[derive(Clone)]
 pub(super) struct Pace {
     lap_len: usize,
     /// The bytes of the bundle before the attempt.
@@ -82,8 +83,14 @@ impl Pace {
         let bundle_len = totals.len;
         let limits = pages.limits;
         let lap_len = limits.lap_len.min(SHORT_LAP_LEN.max(bundle_len / LAPS_PER_BUNDLE));
-        let is_cold = totals.key_count > DENSE_KEYS_MAX && pages.has_fetched();
-        Self { lap_len, bundle_len, is_cold, step_count: limits.entries_max, is_asked: false }
+        let mut pace =
+            Self { lap_len, bundle_len, is_cold: false, step_count: limits.entries_max, is_asked: false };
+        pace.note_source(pages, totals);
+        pace
+    }
+
+    pub(super) fn note_source(&mut self, pages: &AttemptPages, totals: Totals) {
+        self.is_cold |= totals.key_count > DENSE_KEYS_MAX && pages.has_fetched();
     }
 
     /// The debt of the time between two commits.
@@ -100,6 +107,12 @@ impl Pace {
 }
 
 impl WorkingCopy<'_> {
+    /// Whether the snapshot has a log.
+    #[must_use]
+    pub fn has_log(&self) -> bool {
+        self.contents.log.is_some()
+    }
+
     /// Keeps the log short enough for a cache that evicts beyond `len` bytes.
     pub fn limit_log_to_cache(&mut self, len: usize) {
         self.pace.lap_len = self.pace.lap_len.min(len / LAPS_PER_CACHE);
@@ -113,20 +126,19 @@ impl WorkingCopy<'_> {
 
     /// Makes the commit pay the debt of an idle log. Returns whether there is one, so that more may be left to pay.
     pub fn checkpoint(&mut self) -> bool {
-        let debt = if self.contents.log.is_some() { self.debt() } else { 0 };
+        let debt = if self.has_log() { self.debt() } else { 0 };
         self.pace.is_asked = debt >= IDLE_DEBT_MIN;
         self.totals.is_changed |= self.pace.is_asked;
         self.pace.is_asked
     }
 
-    /// Stores the changed keys. Returns the new head, unless the bundle is left without a log.
+    /// Stores the changed keys. Returns the new head, unless the bundle is left without a log and has no writer.
     pub(super) fn write_changes(&mut self) -> Result<Option<Child>, CommandError> {
-        if !self.is_bundle || !self.totals.is_changed || self.log_fault.is_some() && self.has_missed() {
+        if !self.is_bundle || !self.totals.is_changed {
             return Ok(None);
         }
-        if let Some(head) = self.contents.log.as_ref().map(Log::head) {
-            // A page commit can keep only the children of pages that the attempt has read.
-            self.tree.attempt(None, |pager| Ok(pager.read(head)))?;
+        if let Some(fault) = self.log_fault {
+            return Err(fault.into());
         }
         let last = self.contents.log.as_ref().map(Log::header).unwrap_or_default();
         let logged_len = self.choose_logged(last);
@@ -153,7 +165,7 @@ impl WorkingCopy<'_> {
         let is_pending = |orders| !self.contents.pending(orders, 1, |_| true).0.is_empty();
         if changes.is_empty() && !next.next_orders(LAP - last.way_to(next)).into_iter().any(is_pending) {
             self.contents.log = None;
-            return self.anchor_if_empty().map(|()| None);
+            return self.write_head_without_log();
         }
         let marked = self.contents.marked.iter().map(|name| (order(name), name));
         let marks = marked.filter(|(order, _)| !last.passes(*order, next));
@@ -245,7 +257,14 @@ impl WorkingCopy<'_> {
                 let number = log.as_ref().map_or(0, |log| log.header().number + 1);
                 append(&mut parts, Header { number, ..header }, changes, pager);
             }
-            Ok(make_head(*root, parts, pager))
+            Ok(make_head(*root, &parts, &self.writer_pages, pager))
         })
+    }
+
+    fn write_head_without_log(&mut self) -> Result<Option<Child>, CommandError> {
+        if self.writer_pages.links().is_empty() {
+            return self.anchor_if_empty().map(|()| None);
+        }
+        self.tree.attempt(None, |pager| Ok(make_head(self.contents.root, &[], &self.writer_pages, pager)))
     }
 }

@@ -10,12 +10,11 @@ use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_proto::page::Descriptor;
 
-use super::WorkingCopy;
+use super::{Contents, WorkingCopy};
 use crate::collections::bundle::directory::{CHUNK_LEN, Directory, chunks_of};
 use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
 use crate::events::Event;
-use crate::tree::PageLimits;
 
 /// The time after an expiry by which every server considers the value expired. It covers the grace period, a clock that
 /// is behind, and the lag of a server that follows the cluster's time.
@@ -35,8 +34,8 @@ pub struct Evicted {
 }
 
 /// What an attempt has written with an expiry, and so leaves for later purges.
+#[derive(Clone, Copy, Default)]
 pub(super) struct PurgeDebt {
-    limits: PageLimits,
     count: usize,
     len: usize,
     /// Whether a purge in this attempt has left nothing that could be purged now.
@@ -44,10 +43,6 @@ pub(super) struct PurgeDebt {
 }
 
 impl PurgeDebt {
-    pub(super) fn new(limits: PageLimits) -> Self {
-        Self { limits, count: 0, len: 0, is_caught_up: false }
-    }
-
     pub(super) fn note(&mut self, before: Option<&KeyRecord>, after: Option<&KeyRecord>) {
         let expiring_len = |record: Option<&KeyRecord>| {
             let record = record.filter(|record| record.value.expires.is_some())?;
@@ -61,17 +56,16 @@ impl PurgeDebt {
 }
 
 impl WorkingCopy<'_> {
-    /// Deletes one chunk of the keys, and of the placeholders that `WATCH` writes for absent keys, that have expired.
-    /// This counts as using the time if any is due.
+    /// Deletes one chunk of the keys and placeholders that have expired. Returns whether another purge would probably
+    /// delete more.
     ///
     /// # Errors
     /// If the directory is malformed.
-    pub fn purge(&mut self) -> Result<(), CommandError> {
-        self.purge_chunks(1).map(drop)
+    pub fn purge(&mut self) -> Result<bool, CommandError> {
+        self.purge_chunks(1)
     }
 
-    /// Like [`purge`](Self::purge), for the given number of `chunks`. Returns whether another purge would probably
-    /// delete more.
+    /// Like [`purge`](Self::purge), for the given number of `chunks`.
     pub fn purge_chunks(&mut self, chunks: usize) -> Result<bool, CommandError> {
         let earliest = self.clock.earliest;
         let both = |directory: &Directory<'_>| {
@@ -90,7 +84,7 @@ impl WorkingCopy<'_> {
                 has_more |= self.move_if_stale(name) && due.has_more;
             }
         }
-        let count_max = chunks * self.purge_debt.limits.entries_max;
+        let count_max = chunks * self.tree.page_limits().entries_max;
         for timeline in [Timeline::Values, Timeline::Placeholders] {
             let logged = self.first_logged(timeline, earliest, count_max);
             for (_, name) in &logged {
@@ -108,7 +102,7 @@ impl WorkingCopy<'_> {
         if goals.iter().all(|goal| len as u64 <= goal.len_max) {
             return Ok(Evicted::default());
         }
-        let count_max = chunks * self.purge_debt.limits.entries_max;
+        let count_max = chunks * self.tree.page_limits().entries_max;
         // One extra key shows whether more must be evicted.
         let Some(mut candidates) = self.search(|directory| Ok(directory.first_expiring(count_max + 1)))?
         else {
@@ -145,11 +139,45 @@ impl WorkingCopy<'_> {
     /// The number of chunks of expired keys to purge after this attempt, beside its own, to keep pace with its writes.
     #[must_use]
     pub fn chunks_owed(&self) -> usize {
-        let PurgeDebt { limits, count, len, is_caught_up } = self.purge_debt;
+        let PurgeDebt { count, len, is_caught_up } = self.purge_debt;
         if !self.is_bundle || is_caught_up {
             return 0;
         }
-        chunks_of(DEBT_FACTOR * count, DEBT_FACTOR * len, limits).saturating_sub(1)
+        chunks_of(DEBT_FACTOR * count, DEBT_FACTOR * len, self.tree.page_limits()).saturating_sub(1)
+    }
+
+    /// Counts the keys that have an expiry. Unless the number is [known](Self::expiring_count), that reads the whole log.
+    ///
+    /// # Errors
+    /// If the directory is malformed.
+    pub fn count_expiring(&mut self) -> Result<u64, CommandError> {
+        if let Some(count) = self.totals.expiring_count {
+            return Ok(count);
+        }
+        self.write_directory()?;
+        let count = self.count_due(WallMs::MAX)?;
+        self.totals.expiring_count = Some(count);
+        Ok(count)
+    }
+
+    /// The number of keys that have an expiry, if it was counted or [inherited](Self::inherit_expiring_count).
+    #[must_use]
+    pub fn expiring_count(&self) -> Option<u64> {
+        self.totals.expiring_count
+    }
+
+    /// Takes that number from the working copy that has made the snapshot. Call this before any command.
+    pub fn inherit_expiring_count(&mut self, count: Option<u64>) {
+        self.totals.expiring_count = count;
+        self.undo.totals.expiring_count = count;
+    }
+
+    /// The keys that expire before `time`. The changed keys must be in the directory.
+    pub(super) fn count_due(&mut self, time: WallMs) -> Result<u64, CommandError> {
+        let stored = self.search(|directory| Ok(directory.due(Timeline::Values, time).len()))?;
+        let Contents { log, marked, .. } = &self.contents;
+        let further = log.as_ref().map_or(0, |log| log.further_due(time, |name| !marked.contains(name)));
+        Ok((stored.unwrap_or(0) as u64).saturating_add_signed(further))
     }
 
     /// How many keys the attempt has deleted because they had expired.
@@ -166,7 +194,6 @@ impl WorkingCopy<'_> {
 
     pub(super) fn has_expired(&mut self, record: &KeyRecord) -> bool {
         let Some(expires) = record.value.expires else { return false };
-        self.uses_time = true;
         self.has_fresh_expiry |= (expires..=expires.saturating_add(FRESH_MS)).contains(&self.clock.earliest);
         self.clock.has_passed(expires, record.timekeeper)
     }

@@ -4,56 +4,54 @@
 //! An attempt that nobody listens to notes nothing. A rollback drops the notes of its transaction.
 
 use bytes::Bytes;
+use dkvs_proto::wire;
+use serde::{Deserialize, Serialize};
 
 use super::WorkingCopy;
-use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
+use crate::collections::bundle::entry::KeyRecord;
 use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
 
 /// Something that an attempt has done. An attempt's notes are in the order of its actions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Note {
-    /// The transaction with this index in its batch has read a key for a client that caches.
-    Read(usize, Bytes, Sighting),
+    /// A transaction has read a key for a client that caches.
+    Read(KeyUse),
     /// A key was written or deleted.
-    Written(Bytes),
-    /// Like `Written`, by the transaction with this index, whose client wants no invalidations for its own writes.
-    OwnWrite(usize, Bytes, Rewrite),
+    Written(#[serde(with = "wire::bytes")] Bytes),
+    /// Like `Written`, by a transaction whose client wants no invalidations for its own writes.
+    OwnWrite(KeyUse),
     /// Any key may have been written.
     AllWritten,
-    /// An event of a key, and the flags that have chosen it.
+    /// An event of a key, and the flags that have chosen it. Only the writer publishes it, so it is never relayed.
+    #[serde(skip)]
     Event(Event, Bytes, EventFlags),
     /// Further events of this kind did not fit the memory.
+    #[serde(skip)]
     EventsLost(Event, EventFlags),
 }
 
-/// The state in which a read has found a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sighting {
-    /// The key's revision, which each write changes. All absent keys have the same.
-    pub revision: u64,
-    /// The time until it expires.
+/// A key that a transaction has read or written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyUse {
+    /// The number by which the caller knows the transaction.
+    pub transaction: u64,
+    /// The key's name.
+    #[serde(with = "wire::bytes")]
+    pub key: Bytes,
+    /// The time until the key expires, afterwards.
     pub ttl_ms: Option<u64>,
 }
 
-/// What a write has made of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rewrite {
-    /// The revision that it has replaced.
-    pub replaced: u64,
-    /// What a read would find afterwards.
-    pub after: Sighting,
-}
-
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Journal {
     notes: Vec<Note>,
     size: JournalSize,
     has_writes: bool,
-    /// The index of the present transaction, if its reads are tracked.
-    reader: Option<usize>,
-    /// The index of the present transaction, if its writes are noted as its own.
-    writer: Option<usize>,
+    /// The number of the present transaction, if its reads are tracked.
+    reader: Option<u64>,
+    /// The number of the present transaction, if its writes are noted as its own.
+    writer: Option<u64>,
 }
 
 /// How far a journal is filled, which is all that a savepoint needs of it.
@@ -97,15 +95,15 @@ impl WorkingCopy<'_> {
         self.journal.has_writes = self.is_bundle;
     }
 
-    /// Sets the batch index under which the next transaction's reads are tracked. `None` turns that off.
-    pub fn track_reads(&mut self, index: Option<usize>) {
-        self.journal.reader = index.filter(|_| self.is_bundle);
+    /// Sets the number under which the next transaction's reads are tracked. `None` turns that off.
+    pub fn track_reads(&mut self, number: Option<u64>) {
+        self.journal.reader = number.filter(|_| self.is_bundle);
         self.journal.has_writes |= self.journal.reader.is_some();
     }
 
-    /// Sets the batch index under which the next transaction's writes are noted as its own. `None` turns that off.
-    pub fn track_own_writes(&mut self, index: Option<usize>) {
-        self.journal.writer = index;
+    /// Sets the number under which the next transaction's writes are noted as its own. `None` turns that off.
+    pub fn track_own_writes(&mut self, number: Option<u64>) {
+        self.journal.writer = number;
     }
 
     /// Whether [`note_read`](Self::note_read) does anything.
@@ -119,28 +117,16 @@ impl WorkingCopy<'_> {
     /// # Errors
     /// If the attempt has noted too much.
     pub fn note_read(&mut self, name: &Bytes) -> Result<(), CommandError> {
-        let Some(index) = self.journal.reader else { return Ok(()) };
-        let sighting = self.sight(name)?;
-        self.note(name, Note::Read(index, name.clone(), sighting));
+        let Some(transaction) = self.journal.reader else { return Ok(()) };
+        let record = self.record(name)?;
+        self.note(name, Note::Read(self.key_use(transaction, name, record.as_ref())));
         if self.journal.size.has_overflowed { Err(CommandError::ReadTooLarge) } else { Ok(()) }
     }
 
-    /// The present state of a key.
-    ///
-    /// # Errors
-    /// If its name is too long, or the directory is malformed.
-    pub fn sight(&mut self, name: &Bytes) -> Result<Sighting, CommandError> {
-        let record = self.record(name)?;
-        Ok(self.sighting_of(record.as_ref()))
-    }
-
-    fn sighting_of(&self, record: Option<&KeyRecord>) -> Sighting {
-        let record = record.filter(|record| !record.is_placeholder());
-        let expires = record.and_then(|record| record.value.expires);
-        Sighting {
-            revision: record.map_or(ABSENT_REVISION, |record| record.revision),
-            ttl_ms: expires.map(|expires| expires.saturating_sub(self.clock.now)),
-        }
+    fn key_use(&self, transaction: u64, name: &Bytes, record: Option<&KeyRecord>) -> KeyUse {
+        let expires = record.filter(|record| record.is_expiring()).and_then(|record| record.value.expires);
+        let ttl_ms = expires.map(|expires| expires.saturating_sub(self.clock.now));
+        KeyUse { transaction, key: name.clone(), ttl_ms }
     }
 
     /// Whether the attempt has had more events than fit its memory.
@@ -169,8 +155,8 @@ impl WorkingCopy<'_> {
         }
     }
 
-    /// Records a write, before the key gets the record `after`. The placeholders that `WATCH` writes for absent keys
-    /// are invisible to clients, and so are not recorded.
+    /// Records a write, before the key gets the record `after`. Placeholders are invisible to clients, and so are
+    /// not recorded.
     pub(super) fn note_write(&mut self, name: &Bytes, after: Option<&KeyRecord>) {
         if !self.journal.has_writes {
             return;
@@ -184,11 +170,7 @@ impl WorkingCopy<'_> {
             record.value.expires.is_some_and(|expires| self.clock.has_passed(expires, record.timekeeper))
         });
         let note = match self.journal.writer {
-            Some(index) if !is_expiry => {
-                let rewrite =
-                    Rewrite { replaced: self.sighting_of(before).revision, after: self.sighting_of(after) };
-                Note::OwnWrite(index, name.clone(), rewrite)
-            }
+            Some(transaction) if !is_expiry => Note::OwnWrite(self.key_use(transaction, name, after)),
             Some(_) | None => Note::Written(name.clone()),
         };
         self.note(name, note);

@@ -5,46 +5,17 @@ use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
 use super::{Contents, WorkingCopy};
-use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
+use crate::collections::bundle::entry::KeyRecord;
 use crate::collections::describe_tree;
 use crate::error::CommandError;
 use crate::events::Event;
 use crate::transaction::runner::paginate_if_long;
 use crate::tree::{Pager, build, copy};
 
-/// `WATCH` writes a *placeholder* for an absent key: an entry without a value, which lets it notice a key that is
-/// created and deleted again. The watch lasts at least this long. The placeholder gets twice the time, so that few
-/// watches write.
-const ABSENT_WATCH_MS: u64 = 60_000;
-
 impl WorkingCopy<'_> {
-    /// A key's *revision*, the number that it keeps until its next write. An absent key gets a placeholder to hold one.
-    pub fn watch(&mut self, name: &Bytes) -> Result<u64, CommandError> {
-        let needed_until = self.clock.now + ABSENT_WATCH_MS;
-        let revision = match self.record(name)? {
-            Some(record) if !record.is_placeholder() || record.value.expires >= Some(needed_until) => {
-                return Ok(record.revision);
-            }
-            Some(placeholder) => placeholder.revision,
-            None => self.tree.unique_number(),
-        };
-        self.uses_time = true;
-        self.write(name, Some(KeyRecord::placeholder(revision, needed_until + ABSENT_WATCH_MS)))?;
-        Ok(revision)
-    }
-
-    /// Like [`watch`](Self::watch) for a client that may not write. It misses a key that is created and deleted again,
-    /// which makes no difference to a transaction that only reads.
-    pub fn watch_for_reads(&mut self, name: &Bytes) -> Result<u64, CommandError> {
-        if self.has(name)? { self.watch(name) } else { Ok(ABSENT_REVISION) }
-    }
-
-    /// Whether nobody has written a key since [`watch`](Self::watch) returned this revision.
-    pub fn has_revision(&mut self, name: &Bytes, revision: u64) -> Result<bool, CommandError> {
-        if revision == ABSENT_REVISION {
-            return Ok(!self.has(name)?);
-        }
-        Ok(self.record(name)?.is_some_and(|record| record.revision == revision))
+    /// A key's *revision*, the number that it keeps until its next write. `None` if the key is absent.
+    pub fn revision(&mut self, name: &Bytes) -> Result<Option<u64>, CommandError> {
+        Ok(self.record(name)?.filter(|record| !record.is_placeholder()).map(|record| record.revision))
     }
 
     /// Whether a key has a value.
@@ -129,13 +100,13 @@ impl WorkingCopy<'_> {
 
     /// Deletes all keys.
     pub fn flush(&mut self) {
-        // A bundle without keys stays as it is, so the watches on its placeholders remain valid.
         if self.totals.key_count > 0 {
             self.growth.note_flush(self.totals.len);
             self.note_flush();
             self.replace_contents(Contents::default());
             self.totals.len = 0;
             self.totals.key_count = 0;
+            self.totals.expiring_count = Some(0);
             self.totals.is_changed = true;
         }
     }

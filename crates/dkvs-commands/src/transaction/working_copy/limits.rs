@@ -71,7 +71,10 @@ impl<'a> WorkingCopy<'a> {
             || self.totals.written_len > limits.touched_len_max;
         if self.is_bundle && has_many_keys {
             self.write_directory()?;
-            self.contents.touched.clear();
+            // After a page miss the keys may be unwritten, and some belong to earlier transactions.
+            if !self.has_missed() {
+                self.contents.touched.clear();
+            }
         }
         Ok(())
     }

@@ -8,8 +8,8 @@ use dkvs_core::register::Kind;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, NO_TIMEKEEPER};
 use dkvs_proto::page::key_of;
 
-use super::{Contents, WorkingCopy};
-use crate::collections::bundle::entry::{KeyRecord, Timeline};
+use super::WorkingCopy;
+use crate::collections::bundle::entry::KeyRecord;
 use crate::collections::bundle::log::PendingKey;
 use crate::collections::bundle::log::record::LAP;
 use crate::error::CommandError;
@@ -25,11 +25,7 @@ impl WorkingCopy<'_> {
     /// The number of keys, without those whose expiry and grace period are over, even before they are purged.
     pub fn count(&mut self) -> Result<u64, CommandError> {
         self.begin_listing()?;
-        let time = self.clock.earliest.saturating_sub(EXPIRY_GRACE_MS);
-        let expired = self.search(|directory| Ok(directory.due(Timeline::Values, time).len()))?;
-        let Contents { log, marked, .. } = &self.contents;
-        let further = log.as_ref().map_or(0, |log| log.further_due(time, |name| !marked.contains(name)));
-        let expired = (expired.unwrap_or(0) as u64).saturating_add_signed(further);
+        let expired = self.count_due(self.clock.earliest.saturating_sub(EXPIRY_GRACE_MS))?;
         Ok(self.totals.key_count.saturating_sub(expired))
     }
 
@@ -93,7 +89,6 @@ impl WorkingCopy<'_> {
     }
 
     fn begin_listing(&mut self) -> Result<(), CommandError> {
-        self.uses_time = true;
         self.drop_replaced_pages()?;
         self.write_directory()
     }

@@ -4,16 +4,18 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
-use dkvs_proto::page::{Child, Descriptor};
+use dkvs_proto::page::{Child, Descriptor, HEAD_LEVEL};
 
 use super::{Contents, Source, TouchedKey, WorkingCopy};
 use crate::collections::bundle::directory::{self, Directory};
 use crate::collections::bundle::entry::{KeyRecord, order};
-use crate::collections::bundle::log::{Log, PendingKey};
+use crate::collections::bundle::log::PendingKey;
+use crate::collections::bundle::log::head::directory_in;
+use crate::collections::bundle::writer::WriterPages;
 use crate::error::CommandError;
 use crate::events::Event;
 use crate::transaction::AttemptPages;
-use crate::tree::Fault;
+use crate::tree::{Fault, Pager};
 
 impl Contents {
     /// Like [`Log::pending`], without the marked keys.
@@ -40,13 +42,19 @@ impl WorkingCopy<'_> {
         Ok((self.contents.root, self.contents.pending(0..u64::MAX, usize::MAX, |_| true).0))
     }
 
-    /// Splits the snapshot's tree into its log and its directory.
+    /// Splits the snapshot's tree into its log, its directory and its writer's pages.
     pub(super) fn fold_log(&mut self, pages: &AttemptPages) {
         let root = self.contents.root.take();
-        match self.tree.attempt(None, |pager| pages.open_log(root, pager)) {
-            Ok(Some(log)) => {
-                self.contents.root = log.as_ref().map_or(root, Log::directory);
+        let open = |pager: &Pager<'_>| {
+            let head = root.filter(|root| root.id.level() == HEAD_LEVEL).and_then(|root| pager.read(root.id));
+            pager.check()?;
+            Ok((pages.open_log(head.as_ref(), pager)?, head))
+        };
+        match self.tree.attempt(None, open) {
+            Ok(Some((log, head))) => {
+                self.contents.root = head.as_ref().map_or(root, directory_in);
                 self.contents.log = log;
+                self.writer_pages = head.as_ref().map(WriterPages::below).unwrap_or_default();
             }
             Ok(None) => self.log_fault = Some(Fault::PageMiss),
             Err(error) => self.log_fault = Some(Fault::Error(error)),

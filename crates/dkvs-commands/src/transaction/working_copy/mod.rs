@@ -10,10 +10,9 @@
 //! - An attempt that finds a key expired deletes it, so no client sees it again. On a full disk a read succeeds without
 //!   that deletion, unless the expiry is so [fresh](WorkingCopy::has_fresh_expiry) that another server may consider the
 //!   key live.
-//! - Touching a key with an expiry counts as [using the time](WorkingCopy::use_time), so the result is valid only for
-//!   the moment of the snapshot.
 //! - Each write gives its key a new *revision*, the random number that `WATCH` compares, and nothing else does.
 
+mod draft;
 mod lookup;
 
 mod checkpoint;
@@ -22,7 +21,7 @@ mod expiry;
 
 mod keys;
 
-mod receipts;
+mod sessions;
 
 mod seal;
 
@@ -53,16 +52,16 @@ use self::checkpoint::Pace;
 pub use self::expiry::Evicted;
 use self::expiry::PurgeDebt;
 use self::journal::{Journal, JournalSize};
-pub use self::journal::{Note, Rewrite, Sighting};
+pub use self::journal::{KeyUse, Note};
 pub use self::limits::ProcedureLimits;
-pub use self::receipts::{RECEIPT_MS, Receipt};
 use super::attempt_pages::AttemptPages;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
-use super::tree_transaction::{Changes, TreeTransaction};
+use super::tree_transaction::{Changes, SuspendedTree, TreeTransaction};
 use crate::collections::bundle::bundle_value;
 use crate::collections::bundle::entry::KeyRecord;
 use crate::collections::bundle::log::Log;
+use crate::collections::bundle::writer::WriterPages;
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
@@ -73,8 +72,17 @@ use crate::tree::{CHANGE_LEN_MAX, Fault, Pager};
 /// The name under which the map holds the only key of a register that is not a bundle.
 static ONLY_KEY: Bytes = Bytes::new();
 
-/// One attempt at a batch. A key whose pages are missing seems absent, and the attempt then ends in a [`Miss`].
-pub struct WorkingCopy<'a> {
+/// A transaction that writes more keys, and does so around a listing or in a long step, does not tell which.
+const LISTED_WRITES_MAX: usize = 1 << 16;
+
+/// The keys on which a batch runs. A key whose pages are missing seems absent, and its transaction must then be rolled
+/// back.
+pub type WorkingCopy<'a> = Draft<TreeTransaction<'a>>;
+
+/// A [`WorkingCopy`] that is [suspended](WorkingCopy::suspend). It borrows no pages, so it can wait for further
+/// commands, or move to another thread.
+#[derive(Clone)]
+pub struct Draft<Tree = SuspendedTree> {
     /// The limits of scripts and of the front end's other work on this copy.
     pub procedure_limits: ProcedureLimits,
     is_bundle: bool,
@@ -82,8 +90,9 @@ pub struct WorkingCopy<'a> {
     snapshot: Option<Value>,
     clock: Reading,
     /// Runs the commands of all keys, and has their new and their missing pages.
-    tree: TreeTransaction<'a>,
+    tree: Tree,
     contents: Contents,
+    writer_pages: WriterPages,
     /// Why the bundle's log could not be folded, which leaves all keys unknown.
     log_fault: Option<Fault>,
     pace: Pace,
@@ -98,12 +107,11 @@ pub struct WorkingCopy<'a> {
     has_run_xadd: bool,
     command_count: usize,
     prefetch: BundlePrefetch,
-    uses_time: bool,
     has_fresh_expiry: bool,
 }
 
 /// A bundle's keys, in layers. Each overrides those before it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Contents {
     /// The directory.
     root: Option<Child>,
@@ -140,8 +148,10 @@ enum Source {
 
 #[derive(Clone, Copy, Default)]
 struct Totals {
-    /// The number of keys, without the *placeholders* that `WATCH` writes for absent keys.
+    /// The number of keys, without [placeholders](KeyRecord::is_placeholder).
     key_count: u64,
+    /// How many of them have an expiry, once that is known.
+    expiring_count: Option<u64>,
     /// The bytes that the directory would have with all keys.
     len: usize,
     /// The bytes of the changed entries that are not written to the directory yet.
@@ -154,14 +164,17 @@ struct Totals {
 }
 
 /// The undo log, which leads back to the last savepoint.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Undo {
     totals: Totals,
     journal_size: JournalSize,
+    purge_debt: PurgeDebt,
     /// The keys that were written since the savepoint, as they were before.
     keys: Vec<(Bytes, TouchedKey)>,
     /// The contents before they were first replaced as a whole. Later writes need no undo record.
     contents: Option<Contents>,
+    /// The names of those later writes. Beyond [`LISTED_WRITES_MAX`], it is incomplete.
+    later_names: Vec<Bytes>,
 }
 
 impl TouchedKey {
@@ -212,18 +225,19 @@ impl<'a> WorkingCopy<'a> {
             clock,
             tree: TreeTransaction::on(pages, is_bundle),
             contents: Contents { root, ..Contents::default() },
+            writer_pages: WriterPages::default(),
             log_fault: None,
             pace: Pace::new(pages, totals),
             totals,
             transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },
             growth: Growth::new(totals.len, len_max, is_bundle.then_some(limits.collection_len_max)),
-            purge_debt: PurgeDebt::new(limits),
+            purge_debt: PurgeDebt::default(),
             journal: Journal::default(),
             has_run_xadd: false,
             command_count: 0,
             prefetch: BundlePrefetch::default(),
-            uses_time: false,
+
             has_fresh_expiry: false,
         }
     }
@@ -236,7 +250,12 @@ impl<'a> WorkingCopy<'a> {
     /// Begins a transaction.
     pub fn savepoint(&mut self) {
         self.transaction_number += 1;
-        self.undo = Undo { totals: self.totals, journal_size: self.journal.size(), ..Undo::default() };
+        self.undo = Undo {
+            totals: self.totals,
+            journal_size: self.journal.size(),
+            purge_debt: self.purge_debt,
+            ..Undo::default()
+        };
         self.growth.reset();
         self.has_run_xadd = false;
         self.command_count = 0;
@@ -245,37 +264,46 @@ impl<'a> WorkingCopy<'a> {
 
     /// Undoes the present transaction.
     pub fn roll_back(&mut self) {
-        let Undo { totals, journal_size, keys, contents } = std::mem::take(&mut self.undo);
+        let Undo { totals, journal_size, purge_debt, keys, contents, .. } = std::mem::take(&mut self.undo);
         if let Some(contents) = contents {
             self.contents = contents;
         }
         self.contents.touched.extend(keys);
         self.totals = totals;
+        self.purge_debt = purge_debt;
         self.journal.roll_back(journal_size);
         self.savepoint();
     }
 
-    /// The time at which the snapshot was read. The call records that the attempt depends on that time.
-    pub fn use_time(&mut self) -> WallMs {
-        self.uses_time = true;
+    /// The names of the keys that the present transaction has written or deleted, other than by a flush. `None` if they
+    /// are too many.
+    #[must_use]
+    pub fn written_keys(&self) -> Option<impl Iterator<Item = &Bytes>> {
+        let Undo { keys, later_names, .. } = &self.undo;
+        (later_names.len() <= LISTED_WRITES_MAX).then(|| keys.iter().map(|(name, _)| name).chain(later_names))
+    }
+
+    /// Whether the present transaction may have flushed the bundle.
+    #[must_use]
+    pub fn may_have_flushed(&self) -> bool {
+        self.undo.contents.is_some()
+    }
+
+    /// The time that commands see.
+    #[must_use]
+    pub fn now(&self) -> WallMs {
         self.clock.now
     }
 
-    /// Whether a result since the last call has depended on that time.
-    pub fn take_time_use(&mut self) -> bool {
-        std::mem::take(&mut self.uses_time)
+    /// Sets the time for the following commands.
+    pub fn set_clock(&mut self, clock: Reading) {
+        self.clock = clock;
     }
 
     /// Whether commands may have any keys.
     #[must_use]
     pub fn is_bundle(&self) -> bool {
         self.is_bundle
-    }
-
-    /// Whether the attempt needs a commit.
-    #[must_use]
-    pub fn is_changed(&self) -> bool {
-        self.totals.is_changed
     }
 
     /// Whether its commit is full, so that further transactions should wait for the next one. For a full bundle, see
@@ -315,7 +343,7 @@ impl<'a> WorkingCopy<'a> {
         }
         let head = self.write_changes();
         if self.has_missed() {
-            return Err(self.into_miss());
+            return Err(self.take_miss());
         }
         Ok(head.and_then(|head| self.into_changes(head)))
     }
@@ -324,13 +352,12 @@ impl<'a> WorkingCopy<'a> {
     ///
     /// # Errors
     /// If the attempt has missed a page.
-    pub fn discard(self) -> Result<(), Miss> {
-        if self.has_missed() { Err(self.into_miss()) } else { Ok(()) }
+    pub fn discard(mut self) -> Result<(), Miss> {
+        if self.has_missed() { Err(self.take_miss()) } else { Ok(()) }
     }
 
     /// Like [`run`](Self::run), but returns an error reply as `Err`.
     pub(super) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
-        self.uses_time |= command.needs_time();
         self.has_run_xadd |= matches!(command, Command::Collection(it) if it.adds_entry());
         self.begin_command()?;
         let name = if self.is_bundle { name } else { &ONLY_KEY };
@@ -401,8 +428,19 @@ impl<'a> WorkingCopy<'a> {
         if written_len > self.tree.limits().change_len_max {
             return Err(CommandError::ChangeTooLarge);
         }
-        if key.written_in != Some(self.transaction_number) && self.undo.contents.is_none() {
-            self.undo.keys.push((name.clone(), key.clone()));
+        if key.written_in != Some(self.transaction_number) {
+            match self.undo.contents {
+                None => self.undo.keys.push((name.clone(), key.clone())),
+                Some(_) if self.undo.later_names.len() <= LISTED_WRITES_MAX => {
+                    self.undo.later_names.push(name.clone())
+                }
+                Some(_) => {}
+            }
+        }
+        if let Some(count) = &mut self.totals.expiring_count {
+            let expires =
+                |record: &Option<KeyRecord>| u64::from(record.as_ref().is_some_and(KeyRecord::is_expiring));
+            *count = (*count + expires(&record)).saturating_sub(expires(&key.record));
         }
         let key_count = (self.totals.key_count + count(&record)).saturating_sub(count(&key.record));
         let stored_len =
@@ -426,12 +464,7 @@ impl<'a> WorkingCopy<'a> {
         if !self.tree.has_many_new_pages(self.contents.touched.len()) {
             return Ok(());
         }
-        let contents = self.undo.contents.iter().chain([&self.contents]);
-        let keys = contents.clone().flat_map(|contents| contents.touched.values());
-        let keys = keys.chain(self.undo.keys.iter().map(|(_, key)| key));
-        let collections = keys.filter_map(|key| Descriptor::root_of(key.value()));
-        let kept_len =
-            self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))));
+        let kept_len = self.keep_used_pages();
         let len_max = match self.undo.keys.first() {
             Some((name, saved)) if !self.is_bundle => {
                 self.limits().proposal_len_max(saved.value(), self.contents.touched[name].value())
@@ -442,13 +475,23 @@ impl<'a> WorkingCopy<'a> {
         if kept_len > len_max { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
     }
 
+    /// Returns the bytes of the new pages that stay.
+    fn keep_used_pages(&mut self) -> usize {
+        let contents = self.undo.contents.iter().chain([&self.contents]);
+        let keys = contents.clone().flat_map(|contents| contents.touched.values());
+        let keys = keys.chain(self.undo.keys.iter().map(|(_, key)| key));
+        let collections = keys.filter_map(|key| Descriptor::root_of(key.value()));
+        self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))))
+    }
+
     /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys
     /// too.
-    fn into_miss(self) -> Miss {
+    fn take_miss(&mut self) -> Miss {
+        let snapshot = self.snapshot.clone();
         if self.is_bundle {
-            self.prefetch.into_miss(self.snapshot, self.tree.into_missing())
+            std::mem::take(&mut self.prefetch).into_miss(snapshot, self.tree.take_missing())
         } else {
-            self.tree.into_miss()
+            self.tree.take_miss(snapshot)
         }
     }
 

@@ -1,6 +1,6 @@
 //! A *seal* lets an import prove that no client has written a bundle, without reading it.
 //!
-//! The version of the bundle cannot tell, because expiries and `WATCH` change it too. So the seal is a bit in the
+//! The version of the bundle cannot tell, because expiries and new writers change it too. So the seal is a bit in the
 //! descriptor, which only the write or eviction of a key clears. Two imports could both set that bit, so a placeholder
 //! says whose seal it is. That never expires. A flush removes it, and so breaks the seal too.
 

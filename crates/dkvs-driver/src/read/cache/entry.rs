@@ -138,10 +138,6 @@ impl CacheEntry {
 }
 
 impl Hit {
-    pub(crate) fn expire_at(&mut self, time: WallMs) {
-        self.expires = self.expires.min(time);
-    }
-
     pub(crate) fn got(&self) -> Option<&Got> {
         if let Cached::QuorumKey(got) = &self.entry.cached { Some(got) } else { None }
     }

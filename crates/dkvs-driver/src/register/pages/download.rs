@@ -64,7 +64,7 @@ impl Download {
         let pieces = VecDeque::from([Piece::of(&value)?]);
         let flat_len = Descriptor::flat_len_of(&value);
         Some(Self {
-            unfolded: Descriptor::of(&value)?.has_log().then(|| value.clone()),
+            unfolded: Descriptor::of(&value)?.has_head().then(|| value.clone()),
             pending: VecDeque::new(),
             stored: Versioned::new(value, version),
             flat_len,

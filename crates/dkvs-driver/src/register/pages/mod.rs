@@ -58,7 +58,7 @@ impl Opened {
         RegisterSnapshot {
             slot: self.slot.clone(),
             version: self.version,
-            is_guess: false,
+
             clock: self.clock,
             is_bundle: is_bundle(&self.reader.register.name),
         }

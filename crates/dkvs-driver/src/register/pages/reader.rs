@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::transaction::{AttemptPages, FetchedPages, Miss, younger_pages};
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, Miss};
 use dkvs_commands::tree::{PageLimits, PageMap};
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value, partition_of};
@@ -42,10 +42,6 @@ const FREE_LEN_MAX: usize = 512 << 10;
 
 /// A reader that keeps more bytes than this is *large*, and bypasses the cache.
 const SMALL_LEN_MAX: usize = 8 << 20;
-
-/// A front end prefetches a bundle's new pages only if it knows a root from at most this long before. Otherwise it
-/// fetches only what its commands miss.
-const CATCH_UP_MS_MAX: u64 = 200;
 
 /// How often each owner is asked for the same pages.
 const TRIES: usize = 3;
@@ -88,6 +84,12 @@ impl PageReader {
     pub fn move_to(&mut self, value: Option<&Value>) {
         self.root = Descriptor::root_of(value);
         self.began = Instant::now();
+        self.fetched.missed_attempts = 0;
+    }
+
+    /// Adds the pages of an undecided commit, for a batch that builds on it.
+    pub fn add_new_pages(&mut self, pages: &[Page]) {
+        Arc::make_mut(&mut self.fetched.pages).extend(pages.iter().map(|page| (page.id(), page.clone())));
     }
 
     /// Runs `code` until it misses no page, and fetches what each attempt has missed. This terminates, because the tree
@@ -105,9 +107,14 @@ impl PageReader {
                 Ok(result) => return Ok(result),
                 Err(miss) => miss,
             };
-            self.fetched.missed_attempts += 1;
-            self.fetch(miss).await?;
+            self.fetch_missed(miss).await?;
         }
+    }
+
+    /// Like [`fetch`](Self::fetch), and counts the miss, so that later attempts read further ahead.
+    pub(crate) async fn fetch_missed(&mut self, miss: Miss) -> Result<(), Error> {
+        self.fetched.missed_attempts += 1;
+        self.fetch(miss).await
     }
 
     /// The pages fetched so far. Drop the result before the next fetch, which would otherwise have to copy the map.
@@ -191,25 +198,6 @@ impl PageReader {
         let added_len = total_len(&pages);
         self.keep(pages);
         self.await_memory(self.fetched.len, added_len.saturating_sub(advance_len)).await
-    }
-
-    /// If this is a busy bundle, fetches the pages that other front ends have just written. The attempt will probably
-    /// need them, and so need not miss them first.
-    pub async fn catch_up(&mut self, value: Option<&Value>) {
-        if let Some(known) = self.note_bundle(value)
-            && let Some((value, root)) = value.zip(self.root)
-            && root != known
-            && root.made_at() < known.made_at() + CATCH_UP_MS_MAX
-            && let Err(error) = self.fetch(younger_pages(value, root, known)).await
-        {
-            tracing::debug!(%error, "the newest pages of a bundle cannot be fetched");
-        }
-    }
-
-    /// Remembers the root of a bundle, and returns the one before.
-    pub fn note_bundle(&self, value: Option<&Value>) -> Option<PageId> {
-        let root = Descriptor::root_of(value.filter(|value| value.kind == Kind::BUNDLE))?;
-        self.memory()?.bundle_roots.lock().insert(self.register.name[0], root)
     }
 
     /// Fetches the whole tree.

@@ -1,15 +1,13 @@
 //! `CLUSTER`: failover for clients that know only Redis Cluster.
 //!
-//! The cluster appears as one shard with all slots. Its master is the
-//! [writer](dkvs_transaction::Transactions::other_writer) of database 0, the front end to which the others forward
-//! their transactions. The other front ends that take clients are replicas. Nothing is stored, and no server redirects:
-//! each runs every command. So front ends that disagree about the master for a moment cost only speed.
+//! The cluster appears as one shard with all slots. Its master is the writer of database 0, which saves its clients a
+//! hop. The other front ends that take clients are replicas. No server redirects: each takes every command. So front
+//! ends that disagree about the master for a moment cost only speed.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
-use dkvs::register::BUNDLES;
-use dkvs_core::keyspace::Keyspace;
+use dkvs::ServerName;
 use dkvs_resp::{Reply, SLOTS, key_slot};
 use dkvs_transaction::failure::Failure;
 
@@ -105,7 +103,7 @@ fn check_enabled(session: &Session) -> Result<(), Failure> {
 
 /// This front end, as the others list it. A lone one takes the address that the client has reached, because the name of
 /// its server may mean nothing to clients.
-fn own_node(session: &Session) -> Address {
+pub(super) fn own_node(session: &Session) -> Address {
     let front_end = session.front_end();
     let listens_everywhere = front_end.address.get().is_some_and(|address| address.host.is_empty());
     let mut node = session.client.announced.clone();
@@ -123,11 +121,14 @@ fn all_nodes(session: &Session) -> Result<Vec<Address>, Failure> {
     check_enabled(session)?;
     let front_end = session.front_end();
     front_end.peers.discover();
-    let db =
-        if let Some(Keyspace::Bundle(db)) = front_end.databases.keyspace(0) { db } else { BUNDLES.start };
-    let writer = front_end.registers.transactions.other_writer(db);
+    let transactions = &front_end.registers.transactions;
+    let db = front_end.first_bundle();
+    let address_of = |server: Option<ServerName>| front_end.peers.taking_clients(&server?)?.address;
+    // While the database has no writer, all front ends name the one that would look after it.
+    let on_duty = || address_of(transactions.other_on_duty(db).filter(|_| !transactions.is_writer(db)));
     let own = own_node(session);
-    let master = writer.and_then(|writer| front_end.peers.address_of(&writer)).unwrap_or_else(|| own.clone());
+    let writer = front_end.other_writer.lock().clone();
+    let master = address_of(writer).or_else(on_duty).unwrap_or_else(|| own.clone());
     let others =
         front_end.peers.all().into_iter().filter(Peer::takes_clients).filter_map(|peer| peer.address);
     let mut nodes = Vec::from_iter([own].into_iter().chain(others));

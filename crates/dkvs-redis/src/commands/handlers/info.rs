@@ -2,9 +2,11 @@
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::is;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_metrics::process::{own_stat, seconds};
 use dkvs_metrics::{KeyFigures, to_f64};
 use dkvs_proto::message::front_end::TopicKind;
@@ -12,6 +14,8 @@ use dkvs_resp::Reply;
 use dkvs_transaction::BundleLen;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::calls::KeyLookups;
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use super::cluster::replication_offset;
 use super::connection::REDIS_VERSION;
@@ -21,6 +25,9 @@ use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::front_end::FrontEnd;
 use crate::session::{Caller, Session};
+
+/// How long `INFO` waits for a bundle's writer. Many clients send it first, so it must not wait out a long step.
+const EXPIRING_COUNT_MAX: Duration = Duration::from_millis(100);
 
 /// `INFO [section …]`
 pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
@@ -212,9 +219,23 @@ fn cpu_times() -> String {
     format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
 }
 
-/// The section `Keyspace`: a field for each database that has keys.
+/// The section `Keyspace`: a field for each database that has keys. Only the writer of a bundle knows how many of them
+/// have an expiry. Elsewhere, and if it does not answer, the line ends before that number.
 async fn keyspace(caller: &Caller) -> String {
+    let front_end = &caller.front_end;
+    let line = async |(db, count): (u8, u64)| {
+        let expiring = match front_end.databases.keyspace(db) {
+            Some(Keyspace::Bundle(db)) => {
+                timeout(EXPIRING_COUNT_MAX, front_end.registers.transactions.count_expiring(db))
+                    .await
+                    .ok()
+                    .flatten()
+            }
+            Some(Keyspace::Registers(_) | Keyspace::Quorum) | None => None,
+        };
+        let rest = expiring.map(|expiring| format!(",expires={},avg_ttl=0", expiring.min(count)));
+        format!("db{db}:keys={count}{} ", rest.unwrap_or_default())
+    };
     let counts = estimate_all(caller).await;
-    let counts = counts.into_iter().filter(|(_, count)| *count > 0);
-    counts.map(|(db, count)| format!("db{db}:keys={count},expires=0,avg_ttl=0 ")).collect()
+    join_all(counts.into_iter().filter(|(_, count)| *count > 0).map(line)).await.concat()
 }

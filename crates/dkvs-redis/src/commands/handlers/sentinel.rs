@@ -1,14 +1,15 @@
 //! `SENTINEL`: failover for clients that know Redis Sentinel.
 //!
 //! Such a client has a list of sentinels, asks the first that answers for the master, and asks again when its
-//! connection breaks. Every server accepts writes, so each front end is a sentinel that names itself as the master.
-//! There is no election. A front end that [drains](crate::peers::drain), that is, sends its clients to other servers,
+//! connection breaks. Each front end is a sentinel. It names the writer of database 0 as the master, which saves the
+//! client a hop, or else itself: every server accepts writes. A front end that [drains](crate::peers::drain), that is, sends its clients to other servers,
 //! never runs these handlers: it closes the connection, so that the client tries the next sentinel.
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 
+use super::cluster::own_node;
 use crate::address::Address;
 use crate::commands::spec::Answer;
 use crate::session::Session;
@@ -18,7 +19,7 @@ pub(crate) fn master_address(session: &mut Session, arguments: &[Bytes]) -> Answ
     if check_name(session, arguments).is_err() {
         return Ok(Reply::NullArray);
     }
-    let Address { host, port } = &session.client.announced;
+    let Address { host, port } = master_of(session);
     Ok(Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())]))
 }
 
@@ -60,6 +61,15 @@ fn check_name(session: &Session, arguments: &[Bytes]) -> Result<(), Failure> {
     if is_known { Ok(()) } else { Err(Failure::fixed("ERR No such master with that name")) }
 }
 
+fn master_of(session: &Session) -> Address {
+    let front_end = session.front_end();
+    let own = &session.client.announced;
+    // A client that knows this front end by another address than its peers do may not reach theirs.
+    let writer = front_end.other_writer.lock().clone().filter(|_| own_node(session) == *own);
+    let peer = writer.and_then(|writer| front_end.peers.taking_clients(&writer)).filter(|peer| !peer.is_far);
+    peer.and_then(|peer| peer.address).unwrap_or_else(|| own.clone())
+}
+
 fn describe_master(session: &Session) -> Reply {
     let front_end = session.front_end();
     let others = front_end.peers.all().iter().filter(|peer| peer.address.is_some()).count();
@@ -70,7 +80,7 @@ fn describe_master(session: &Session) -> Reply {
         ("num-other-sentinels", &others.to_string()),
         ("quorum", "1"),
     ];
-    describe(&front_end.config.master_name, &session.client.announced, "master", &more)
+    describe(&front_end.config.master_name, &master_of(session), "master", &more)
 }
 
 fn describe(name: &str, address: &Address, flags: &str, more: &[(&str, &str)]) -> Reply {

@@ -4,15 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::{integer_argument, is};
-use dkvs_core::keyspace::Keyspace;
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::Job;
+use futures::FutureExt;
+use futures::future::join_all;
 
 use crate::clients::Client;
 use crate::commands::spec::Answer;
 use crate::session::{Session, Tracker, TrackingMode};
+use crate::tracking::TrackedCommand;
 
 /// The most prefixes of one connection.
 const PREFIXES_MAX: usize = 1_024;
@@ -168,6 +172,33 @@ pub(super) fn update_broadcasts(session: &Session, prefixes: Vec<Bytes>) {
     let all = front_end.databases.numbering().stored_bundles();
     let visible = all.filter(|db| session.caller.may_see(Keyspace::Bundle(*db)));
     front_end.tracking.broadcasts.listen(&tracker.reader, visible.collect(), prefixes);
+    tokio::spawn(follow_bundles(session));
+}
+
+/// Makes the writers of a listener's bundles send their writes to this front end. It completes once they all do.
+pub(crate) fn follow_bundles(session: &Session) -> impl Future<Output = ()> + use<> {
+    let front_end = session.front_end();
+    let selected = front_end.databases.keyspace(session.caller.db);
+    let follow = |tracker: &Tracker, db: u8| {
+        let command = TrackedCommand {
+            reader: tracker.reader.clone(),
+            number: 0,
+            is_cached: false,
+            has_no_loop: false,
+        };
+        // A `WATCH` gives the selected bundle a writer even if it is empty, so that its first write is told by name.
+        let jobs = Vec::from_iter((selected == Some(Keyspace::Bundle(db))).then(|| Job::Watch(Vec::new())));
+        front_end.registers.transactions.transact(
+            RegisterName::of_bundle(db),
+            jobs,
+            None,
+            Some(command.boxed()),
+        )
+    };
+    let all = session.tracker.iter().flat_map(|tracker| {
+        front_end.tracking.broadcasts.bundles_of(&tracker.reader).into_iter().map(|db| follow(tracker, db))
+    });
+    join_all(all).map(drop)
 }
 
 /// The prefixes that the command adds. Without any, the client hears of all keys.

@@ -5,8 +5,7 @@
 //! for the same [backpressure](dkvs_transaction::backpressure) as those of quorum keys. A read learns from its first
 //! request whether its value is long, so short values never queue behind long ones.
 //!
-//! A *bundle* is a database whose keys all share one register. There, each command that the read cache does not answer
-//! is a transaction.
+//! A *bundle* is a database whose keys all share one register. There, each command is a transaction.
 //!
 //! This file has the direct path.
 
@@ -29,9 +28,7 @@ use dkvs_transaction::machine::workers::Workers;
 use dkvs_transaction::reply_budget::{self, Charged};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::notifications::Audience;
-use self::wake_up::Followed;
-use crate::tracking::Tracking;
+pub(crate) use self::notifications::{Audience, SetFlags};
 
 /// Reads no bytes of the value.
 pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
@@ -42,28 +39,17 @@ pub(crate) struct Registers {
     /// memory.
     long_reads: Semaphore,
     pub(crate) transactions: Arc<Transactions>,
-    followed: Arc<Followed>,
-    tracking: Arc<Tracking>,
 }
 
 impl Registers {
-    pub(crate) fn new(cluster: Driver, transactions: Arc<Transactions>, tracking: Arc<Tracking>) -> Self {
-        Self {
-            cluster,
-            long_reads: Semaphore::new(large::LONG_READS_MAX),
-            transactions,
-            followed: Arc::default(),
-            tracking,
-        }
+    pub(crate) fn new(cluster: Driver, transactions: Arc<Transactions>) -> Self {
+        Self { cluster, long_reads: Semaphore::new(large::LONG_READS_MAX), transactions }
     }
 
     /// A handle for another thread, which shares the transaction queues and the page cache.
     pub(crate) fn with_thread(&self, cluster: Driver, workers: Arc<Workers>) -> Arc<Self> {
         let transactions = self.transactions.with_thread(cluster.clone(), workers);
-        Arc::new(Self {
-            followed: self.followed.clone(),
-            ..Self::new(cluster, transactions, self.tracking.clone())
-        })
+        Arc::new(Self::new(cluster, transactions))
     }
 
     /// Runs a command of any class.

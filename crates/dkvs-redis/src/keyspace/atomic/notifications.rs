@@ -1,32 +1,35 @@
 //! Notifies clients of a commit on a bundle: publishes its keyspace events, and updates the *tracked* keys, which
 //! clients cache. A batch records both as *notes* while it runs.
 //!
-//! Each change of a bundle, even an expiry, is the commit of exactly one front end. That front end publishes the events
-//! once the commit is decided. So an event describes a durable change, and is sent at most once. It is lost if the
-//! outcome stays unknown.
+//! The bundle's writer publishes the events once the commit is decided, so they describe durable changes, in their order.
+//! If it never learns the outcome, their subscribers are disconnected. Each front end has its own table of tracked keys,
+//! and the writer sends it the notes.
 //!
 //! A batch whose events exceed its memory runs again as a long step, which has more. Events beyond that become a
 //! [`Gap`], which disconnects their subscribers.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use dkvs::ServerName;
-use dkvs_commands::transaction::{Note, WorkingCopy};
+use dkvs_commands::transaction::{KeyUse, Note, WorkingCopy};
 use dkvs_commands::{Event, EventFlags};
 use dkvs_core::keyspace::RegisterName;
 use dkvs_core::numbering;
-use dkvs_proto::message::channels::{Gap, Post, Team};
+use dkvs_proto::message::channels::{EventSource, Gap, Post, Team};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::hooks::{CommitStatus, Hooks, Notes};
+use dkvs_transaction::hooks::{Hooks, Notes};
 use dkvs_transaction::jobs::{Job, Procedure, Returned};
+use dkvs_transaction::tracked::Tracked;
 use futures::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 
 use super::Registers;
+use crate::commands::relayed::RelayedProcedure;
 use crate::inbox::Inbox;
 use crate::peers::Peers;
 use crate::tracking::{TrackedCommand, Tracking, Written};
@@ -40,7 +43,7 @@ pub(crate) struct Audience {
 }
 
 /// The procedure that stores new flags.
-struct SetFlags(EventFlags);
+pub(crate) struct SetFlags(pub(crate) EventFlags);
 
 impl Registers {
     /// `CONFIG GET notify-keyspace-events`
@@ -63,36 +66,58 @@ impl Hooks for Audience {
         self.tracking.has_keys_in(db) || self.tracking.broadcasts.has_listeners(db)
     }
 
-    /// Keeps the bundle's follower from taking a client's own writes for changes by others, while they are committed.
-    fn before_commit(&self, db: u8, notes: Notes<'_>) {
-        for (key, writer) in own_writes(notes) {
-            self.tracking.shield(db, key, writer);
-        }
-        if let Some(roots) = notes.roots {
-            self.tracking.broadcasts.add_own_commit(db, roots);
-        }
-    }
-
-    fn after_failed_commit(&self, db: u8, notes: Notes<'_>) {
-        for (key, writer) in own_writes(notes) {
-            self.tracking.unshield(db, key, writer);
-        }
-        if let Some(roots) = notes.roots {
-            self.tracking.broadcasts.remove_own_commit(db, roots);
-        }
-    }
-
-    fn announce<'a>(&'a self, db: u8, notes: Notes<'a>, status: CommitStatus) -> BoxFuture<'a, ()> {
+    fn track<'a>(&'a self, db: u8, notes: Notes<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            self.update_tracking(db, notes, status).await;
+            if self.tracking.reader_count() > 0 {
+                self.update_tracking(db, notes).await;
+            }
             if self.tracking.broadcasts.has_listeners(db) {
                 self.broadcast(db, notes);
             }
-            // Events may wait for other servers, so they follow all invalidations.
-            if status == CommitStatus::Decided {
-                self.publish_events(db, notes.all).await;
+        })
+    }
+
+    fn lose_reads(&self, command: &dyn Tracked) {
+        if let Some(command) = (command as &dyn Any).downcast_ref() {
+            self.tracking.invalidate_reply(command);
+        }
+    }
+
+    fn publish_events<'a>(
+        &'a self,
+        db: u8,
+        term_version: Option<u64>,
+        notes: &'a [Note],
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let db = numbering::number_of_stored(db);
+            for note in notes {
+                if let Note::Event(event, key, flags) = note {
+                    for message in messages(db, *event, key, *flags) {
+                        self.peers.wait_for_outboxes(&message.topic).await;
+                        drop(self.peers.publish(match term_version {
+                            Some(version) => Post::Event(EventSource { db, version }, message),
+                            None => Post::Message(Team::UNLIMITED, message),
+                        }));
+                    }
+                    consume_budget().await;
+                } else if let Note::EventsLost(event, flags) = note {
+                    self.publish_gaps(db, *event, *flags);
+                }
             }
         })
+    }
+
+    fn lose_events(&self, db: u8, notes: &[Note]) {
+        let mut kinds = Vec::new();
+        for note in notes {
+            if let Note::Event(event, _, flags) | Note::EventsLost(event, flags) = note
+                && !kinds.contains(&(event, flags))
+            {
+                kinds.push((event, flags));
+                self.publish_gaps(numbering::number_of_stored(db), *event, *flags);
+            }
+        }
     }
 
     fn count_evicted(&self, keys: u64) {
@@ -103,30 +128,31 @@ impl Hooks for Audience {
     fn first_among(&self, servers: &mut dyn Iterator<Item = &ServerName>) -> Option<ServerName> {
         self.peers.first_among(servers)
     }
+
+    fn own_name(&self) -> BoxFuture<'_, String> {
+        Box::pin(async { self.peers.reachable_name().await.unwrap_or_default() })
+    }
+
+    fn takes_part(&self) -> bool {
+        true
+    }
 }
 
 impl Audience {
-    async fn update_tracking(&self, db: u8, notes: Notes<'_>, status: CommitStatus) {
+    async fn update_tracking(&self, db: u8, notes: Notes<'_>) {
         let tracking = &self.tracking;
         for note in notes.all {
             match note {
-                Note::Read(index, key, sighting) => {
-                    if let Some(tracked) = notes.tracked::<TrackedCommand>(*index)
-                        && status != CommitStatus::Unknown
-                    {
-                        tracking.add_sighted(db, key, tracked, *sighting);
+                Note::Read(read) => {
+                    if let Some(tracked) = notes.tracked(read.transaction) {
+                        tracking.add_read(db, read, tracked);
                     }
                 }
-                Note::Written(key) => tracking.invalidate_written(db, key, None),
-                Note::OwnWrite(index, key, rewrite) => {
-                    let writer = no_loop(notes, *index);
-                    tracking.invalidate_written(db, key, writer);
-                    if let Some(writer) = writer
-                        && status == CommitStatus::Decided
-                    {
-                        tracking.follow_own_write(db, key, writer, *rewrite);
-                    }
-                }
+                Note::Written(key) => tracking.invalidate_written(db, key),
+                Note::OwnWrite(write) => match no_loop(notes, write) {
+                    Some(writer) => tracking.follow_own_write(db, write, writer),
+                    None => tracking.invalidate_written(db, &write.key),
+                },
                 Note::AllWritten => tracking.invalidate_bundle(db).await,
                 Note::Event(..) | Note::EventsLost(..) => {}
             }
@@ -139,7 +165,7 @@ impl Audience {
         for note in notes.all {
             let (key, writer) = match note {
                 Note::Written(key) => (key, None),
-                Note::OwnWrite(index, key, _) => (key, no_loop(notes, *index).map(|it| it.reader.clone())),
+                Note::OwnWrite(write) => (&write.key, no_loop(notes, write).map(|it| it.reader.clone())),
                 Note::AllWritten => return self.tracking.broadcasts.tell_all_stale(Some(db)),
                 Note::Read(..) | Note::Event(..) | Note::EventsLost(..) => continue,
             };
@@ -149,43 +175,18 @@ impl Audience {
         self.tracking.broadcasts.tell(db, &written);
     }
 
-    async fn publish_events(&self, db: u8, notes: &[Note]) {
-        let peers = &self.peers;
-        let number = numbering::number_of_stored(db);
-        for note in notes {
-            match note {
-                Note::Event(event, key, flags) => {
-                    for message in messages(number, *event, key, *flags) {
-                        peers.wait_for_outboxes(&message.topic).await;
-                        drop(peers.publish(Post::Message(Team::UNLIMITED, message)));
-                    }
-                }
-                // Without a key, each channel is the prefix of those that the lost events had.
-                Note::EventsLost(event, flags) => {
-                    for message in messages(number, *event, b"", *flags) {
-                        let gap =
-                            Gap { team: Team::UNLIMITED, channel: message.topic, is_prefix: true, age_ms: 0 };
-                        drop(peers.publish(Post::Gap(gap)));
-                    }
-                }
-                Note::Read(..) | Note::Written(_) | Note::OwnWrite(..) | Note::AllWritten => {}
-            }
-            consume_budget().await;
+    fn publish_gaps(&self, db: u8, event: Event, flags: EventFlags) {
+        // Without a key, each channel is the prefix of those that the lost events had.
+        for message in messages(db, event, b"", flags) {
+            let gap = Gap { team: Team::UNLIMITED, channel: message.topic, is_prefix: true, age_ms: 0 };
+            drop(self.peers.publish(Post::Gap(gap)));
         }
     }
 }
 
-/// The keys that clients with `NOLOOP` have written, each with its command.
-fn own_writes(notes: Notes<'_>) -> impl Iterator<Item = (&Bytes, &TrackedCommand)> {
-    notes.all.iter().filter_map(move |note| {
-        let Note::OwnWrite(index, key, _) = note else { return None };
-        Some((key, no_loop(notes, *index)?))
-    })
-}
-
-/// The command of the transaction at `index`, if its client wants no invalidations for its own writes.
-fn no_loop(notes: Notes<'_>, index: usize) -> Option<&TrackedCommand> {
-    notes.tracked::<TrackedCommand>(index).filter(|tracked| tracked.has_no_loop)
+/// The command that has made a write, if its client is here and wants no invalidation for it.
+fn no_loop<'a>(notes: Notes<'a>, write: &KeyUse) -> Option<&'a TrackedCommand> {
+    notes.tracked::<TrackedCommand>(write.transaction).filter(|tracked| tracked.has_no_loop)
 }
 
 /// The messages that the flags ask for.
@@ -213,6 +214,10 @@ impl Procedure for SetFlags {
 
     fn is_read_only(&self) -> bool {
         false
+    }
+
+    fn encode(&self) -> Option<Bytes> {
+        Some(RelayedProcedure::SetFlags(self.0.to_string()).encode())
     }
 
     fn run(&self, _: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {

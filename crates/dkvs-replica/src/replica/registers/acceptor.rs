@@ -292,7 +292,7 @@ fn need_of_tombstone(purpose: Option<Purpose>, name: &[u8], before: &Bytes, tomb
 
 /// The [`Need`] of a tree that replaces the tree of the state `before`. `None` unless the change counts as a deletion:
 /// it removes more bytes than its new pages take, or removes keys of a bundle. So does the checkpoint of a bundle's
-/// log, which frees what the logged deletions have left.
+/// log, which frees what the logged deletions have left, and the claim of a new writer.
 fn need_of_removal(before: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -> Option<Need> {
     let was = Accepted::descriptor_in(before)?;
     let is = proposed.descriptor()?;
@@ -300,7 +300,7 @@ fn need_of_removal(before: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -
         return Some(Need::Reclaim);
     }
     let has_fewer_keys = is.key_count() < was.key_count() && is.flat_len <= was.flat_len;
-    let is_checkpoint = was.has_log() && is.flat_len == was.flat_len;
+    let is_checkpoint = was.has_head() && is.flat_len == was.flat_len;
     (proposed.head().kind == Some(Kind::BUNDLE) && has_fewer_keys || is_checkpoint).then_some(Need::Delete)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dkvs_proto::page::{Child, HEAD_LEVEL, Page};
+use dkvs_proto::page::Page;
 use parking_lot::Mutex;
 
 use super::fold::Fold;
@@ -40,32 +40,32 @@ impl LogCache {
         self.logs.lock().len()
     }
 
-    /// The log of a version of the bundle `db` with this root, if it has one.
+    /// The log of a version of the bundle `db` with this head, if it has one.
     pub(crate) fn open(
         &self,
         db: u8,
-        root: Option<Child>,
+        head: Option<&Page>,
         pager: &Pager<'_>,
     ) -> Result<Option<Log>, CommandError> {
-        let Some(root) = root.filter(|root| root.id.level() == HEAD_LEVEL) else {
+        let Some(head) = head.filter(|head| parts_in(head).next().is_some()) else {
             let _ended = self.logs.lock().remove(&db);
             return Ok(None);
         };
         let known = self.logs.lock().get(&db).cloned();
-        if known.as_ref().is_some_and(|known| known.head.id() == root.id) {
+        if known.as_ref().is_some_and(|known| known.head.id() == head.id()) {
             return Ok(known);
         }
         // No lock is held while pages are read, because a long step waits for them.
-        let head = pager.read(root.id).ok_or(CommandError::Malformed)?;
+
         let len_max =
-            FOLD_RATIO_MAX * parts_in(&head).map(|part| part.len).sum::<usize>().max(pager.limits.lap_len);
+            FOLD_RATIO_MAX * parts_in(head).map(|part| part.len).sum::<usize>().max(pager.limits.lap_len);
         let continued = match known.filter(|known| known.fold.lock().len <= len_max) {
-            Some(known) => self.extend(&head, known.fold, Some(known.last.header.number), pager)?,
+            Some(known) => self.extend(head, known.fold, Some(known.last.header.number), pager)?,
             None => None,
         };
         let log = match continued {
             Some(log) => log,
-            None => self.extend(&head, Arc::default(), None, pager)?.ok_or(CommandError::Malformed)?,
+            None => self.extend(head, Arc::default(), None, pager)?.ok_or(CommandError::Malformed)?,
         };
         self.keep(db, &log);
         Ok(Some(log))

@@ -1,10 +1,11 @@
-//! The pages that hold a log together.
+//! The *head* of a bundle, and the pages that hold its log together.
 //!
 //! ```text
 //!   head ──┬──> directory                               absent while all keys are in the log
 //!          ├──> group ──> groups ──> records            the oldest
 //!          ├──> group ──> records
-//!          └──> records                                 the newest
+//!          ├──> records                                 the newest
+//!          └──> the writer's header and sessions        a head with these may lack all else
 //! ```
 //! Most commits write only a record and a new head. A chain of records would need no groups, but a parent must have a
 //! higher level than its children, and a failover would fetch the records one by one.
@@ -12,6 +13,7 @@
 use dkvs_proto::page::{Child, DIRECTORY_LEVEL, HEAD_LEVEL, Page};
 
 use super::record::Header;
+use crate::collections::bundle::writer::{FIRST_KEY, WriterPages};
 use crate::tree::{PageSource, Pager};
 
 /// The records or groups that make a group.
@@ -31,14 +33,14 @@ pub(crate) fn directory_below(root: Child, source: &dyn PageSource) -> Option<Ch
     if root.id.level() == HEAD_LEVEL { directory_in(&source.page(root.id)?) } else { Some(root) }
 }
 
-pub(super) fn directory_in(head: &Page) -> Option<Child> {
+pub(crate) fn directory_in(head: &Page) -> Option<Child> {
     head.subtrees().next().filter(|child| child.id.level() >= DIRECTORY_LEVEL)
 }
 
 /// The children of a head or a group that belong to the log, the oldest first. Each has the number of its first record
 /// as its key.
-pub(super) fn parts_in(page: &Page) -> impl Iterator<Item = Child> {
-    page.subtrees().filter(|child| child.id.level() <= GROUP_LEVEL_MAX)
+pub(crate) fn parts_in(page: &Page) -> impl Iterator<Item = Child> {
+    page.subtrees().filter(|child| child.id.level() <= GROUP_LEVEL_MAX && child.key < FIRST_KEY)
 }
 
 /// Finds the records below `page` from the number `first` on, or else the last one. It reads only groups.
@@ -76,6 +78,12 @@ pub(crate) fn append(parts: &mut Vec<Child>, header: Header, changes: &[Vec<u8>]
     }
 }
 
-pub(crate) fn make_head(directory: Option<Child>, parts: Vec<Child>, pager: &Pager<'_>) -> Child {
-    pager.make(HEAD_LEVEL, &Vec::from_iter(directory.into_iter().chain(parts).map(Child::encode)))
+pub(crate) fn make_head(
+    directory: Option<Child>,
+    parts: &[Child],
+    writer: &WriterPages,
+    pager: &Pager<'_>,
+) -> Child {
+    let children = directory.iter().chain(parts).chain(writer.links());
+    pager.make(HEAD_LEVEL, &Vec::from_iter(children.copied().map(Child::encode)))
 }

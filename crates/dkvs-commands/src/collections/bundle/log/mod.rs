@@ -28,17 +28,17 @@ mod fold;
 
 pub(crate) mod cache;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_proto::page::{Child, Page, PageId};
+use dkvs_proto::page::{Child, Page};
 use parking_lot::Mutex;
 
 use self::fold::{Fold, Record};
-use self::head::{directory_in, parts_in};
+use self::head::parts_in;
 use self::record::{Change, Header, LAP, State};
 use super::entry::{KeyRecord, Timeline, order};
 
@@ -68,14 +68,6 @@ pub struct PendingKey {
 }
 
 impl Log {
-    pub(crate) fn head(&self) -> PageId {
-        self.head.id()
-    }
-
-    pub(crate) fn directory(&self) -> Option<Child> {
-        directory_in(&self.head)
-    }
-
     /// The bytes of its records.
     pub(crate) fn len(&self) -> usize {
         parts_in(&self.head).map(|part| part.len).sum()
@@ -157,61 +149,6 @@ impl Log {
         let is_lapped = |end: &u64| fold.record(*end).is_some_and(|record| record.header.way_to(next) >= LAP);
         parts.drain(..ends.take_while(is_lapped).count());
         parts
-    }
-
-    /// The wanted orders of the keys that may differ between two versions, although their directories agree on them.
-    pub(crate) fn differences(
-        before: Option<&Self>,
-        after: Option<&Self>,
-        is_wanted: impl Fn(u64) -> bool,
-    ) -> BTreeSet<u64> {
-        let mut orders = Vec::new();
-        if let Some((before, after)) = before.zip(after).filter(|(before, after)| after.follows(before)) {
-            let [old, new] = [before, after].map(Self::header);
-            // A key that the checkpoint has passed may have left the directory again since.
-            for passed in old.next_orders(old.way_to(new)) {
-                orders.extend(before.pending_orders(passed));
-            }
-            let fold = after.fold.lock();
-            for record in (old.number + 1..=new.number).filter_map(|number| fold.record(number)) {
-                orders.extend(record.changes().map(|change| change.order));
-            }
-        } else {
-            orders.extend(before.into_iter().chain(after).flat_map(|log| log.pending_orders(0..LAP)));
-        }
-        orders.into_iter().filter(|order| is_wanted(*order)).collect()
-    }
-
-    /// Like [`differences`](Self::differences), by name. `true` is for a key that was surely written in between.
-    pub(crate) fn differing_names(before: Option<&Self>, after: Option<&Self>) -> Vec<(Bytes, bool)> {
-        let pending = |log: Option<&Self>, orders| {
-            log.map(|log| log.pending(orders, usize::MAX, |_| true).0).unwrap_or_default()
-        };
-        let mut names = Vec::new();
-        if let Some((before, after)) = before.zip(after).filter(|(before, after)| after.follows(before)) {
-            let [old, new] = [before, after].map(Self::header);
-            for passed in old.next_orders(old.way_to(new)) {
-                names.extend(pending(Some(before), passed).into_iter().map(|key| (key.name, false)));
-            }
-            let fold = after.fold.lock();
-            for record in (old.number + 1..=new.number).filter_map(|number| fold.record(number)) {
-                let name = |change: Change<'_>| record.page.bytes().slice_ref(change.name);
-                names.extend(record.changes().map(|change| (name(change), true)));
-            }
-        } else {
-            names.extend(pending(before, 0..LAP).into_iter().map(|key| (key.name, false)));
-            for key in pending(after, 0..LAP) {
-                let old = before.and_then(|before| before.find(&key.name));
-                names.push((key.name, old.is_none_or(|old| old.record != key.record)));
-            }
-        }
-        names
-    }
-
-    fn pending_orders(&self, orders: Range<u64>) -> Vec<u64> {
-        let fold = self.fold.lock();
-        let newest = fold.histories(orders).filter_map(|(_, history)| self.pending_in(history).next());
-        newest.map(|(_, change)| change.order).collect()
     }
 
     /// Whether this is the same log as `other`, with at least its records.
