@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dkvs::{Client, ClientConfig, ServerIndex};
@@ -21,6 +22,8 @@ pub struct RedisFrontEnd {
     address: SocketAddr,
     inbox: Inbox,
     needs_credential: bool,
+    /// The offset of all clocks from their original time.
+    skew_ms: AtomicI64,
     _stop: DropGuard,
 }
 
@@ -50,7 +53,8 @@ impl RedisFrontEnd {
     /// Starts the front end of one server, which the front ends of the others reach for pub/sub.
     pub async fn of(cluster: &Cluster, server: ServerIndex, timeout: Duration) -> Self {
         let client = ClientConfig { timeout, silence_max: SILENCE_MAX, ..ClientConfig::default() };
-        let (client, config) = (cluster.client_with(client).await, Config::default());
+        let client = cluster.client_with(client).await;
+        let config = Config { flush: Some(true), ..Config::default() };
         let inbox = config.inbox.clone();
         client.driver().link_locally(vec![cluster.attach(server, Arc::new(move |ask| inbox.ask(ask)))]).await;
         let front_end = Self::start(cluster, client, config).await;
@@ -67,7 +71,13 @@ impl RedisFrontEnd {
         let inbox = config.inbox.clone();
         let needs_credential = !config.credentials.is_open();
         tokio::spawn(dkvs_redis::serve(listener, client, config, stop.clone()));
-        Self { address, inbox, needs_credential, _stop: stop.drop_guard() }
+        Self { address, inbox, needs_credential, skew_ms: skew.into(), _stop: stop.drop_guard() }
+    }
+
+    /// Lets time pass at the servers and at all front ends, whose own clocks expire the keys of bundles.
+    pub fn advance_clocks(&self, cluster: &Cluster, ms: i64) {
+        cluster.advance_clocks(ms);
+        cluster.skew_all_clocks(self.skew_ms.fetch_add(ms, Ordering::Relaxed) + ms);
     }
 
     /// The address for clients.

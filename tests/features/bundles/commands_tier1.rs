@@ -12,6 +12,11 @@ async fn open(cluster: &Cluster) -> RedisFrontEnd {
     RedisFrontEnd::open_with(cluster, patient, Config { flush: Some(true), ..Config::default() }).await
 }
 
+/// Starts a front end for each server. They reach each other, so they relay to one writer.
+async fn open_all(cluster: &Cluster) -> Vec<RedisFrontEnd> {
+    join_all(cluster.servers().into_iter().map(|server| RedisFrontEnd::of(cluster, server, PATIENCE))).await
+}
+
 #[tokio::test]
 async fn one_step_reaches_all_keys_of_its_database_and_no_others() {
     let cluster = Cluster::start(Plan::of(3)).await;
@@ -55,7 +60,7 @@ async fn each_refusal_for_several_keys_names_the_cure() {
 #[tokio::test]
 async fn a_watch_fails_for_each_write_of_its_keys_and_for_nothing_else() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = [open(&cluster).await, open(&cluster).await];
+    let front_ends = open_all(&cluster).await;
     let mut watcher = front_ends[0].select(16).await;
     let mut rival = front_ends[1].select(16).await;
     let harmless =
@@ -74,7 +79,7 @@ async fn a_watch_fails_for_each_write_of_its_keys_and_for_nothing_else() {
 #[tokio::test]
 async fn a_push_at_one_front_end_wakes_a_chain_of_blocked_clients_at_another() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = [open(&cluster).await, open(&cluster).await];
+    let front_ends = open_all(&cluster).await;
     let mut mover = front_ends[0].select(16).await;
     let mut popper = front_ends[0].select(16).await;
     mover.send("BRPOPLPUSH wait active 0\r\n").await;
@@ -91,7 +96,7 @@ async fn a_push_at_one_front_end_wakes_a_chain_of_blocked_clients_at_another() {
 #[tokio::test]
 async fn transfers_from_several_front_ends_keep_their_sum() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = [open(&cluster).await, open(&cluster).await, open(&cluster).await];
+    let front_ends = open_all(&cluster).await;
     let transfer = async |mut client: RawClient| {
         for _ in 0..10 {
             let reply = client.last("MULTI; DECR from; INCR to; EXEC").await;

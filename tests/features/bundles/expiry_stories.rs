@@ -9,7 +9,7 @@ use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::{Redis, bundle_owners, give_inbox};
-use crate::helpers::register_stage::play;
+use crate::helpers::register_stage::{play, play_with_each_writer};
 use crate::helpers::stage::{Stage, layout, play_with};
 
 /// Enough time for a short TTL and its grace, or for some purges. It is too little for a patrol.
@@ -86,9 +86,10 @@ fn a_refusal_stands_if_the_disk_is_too_full_for_a_purge() {
     play_with_small_bundles(async |stage| {
         let client = stage.register_client();
         let mut redis = open_bundle(&client).await;
-        assert_eq!(redis.ask(&set_keys("old", 1_200, 48, 100)).await, ":1");
+        assert_eq!(redis.ask(&set_keys("old", 1_200, 48, 3_000)).await, ":1");
         stage.disk('A').set_free_bytes(0);
-        sleep(2 * SECOND).await;
+        // The server notices its full disk before the keys expire.
+        sleep(5 * SECOND).await;
         let replies = redis.ask_each(&["RPUSH list a", "EXISTS old1"].map(String::from)).await;
         assert!(replies[0].starts_with(FULL) && replies[1] == ":0", "{replies:?}");
         assert_eq!(stored_keys(&client).await, 1_200);
@@ -111,13 +112,15 @@ fn an_untouched_bundle_is_purged_within_seconds_whichever_server_has_the_only_fr
 }
 
 #[test]
-fn one_front_end_purges_a_bundle_and_the_next_takes_over_within_seconds() {
+fn the_writer_purges_a_bundle_and_the_next_one_takes_that_over() {
     play_with(layout(3, "ABC"), give_inbox, async |stage| {
         sleep(2 * SECOND).await;
         let client = stage.register_client();
         let owners = Vec::from_iter(bundle_owners(&client, 16).chars());
-        let _first = Redis::with_inbox(stage, owners[0], Duration::ZERO).await;
+        let mut first = Redis::with_inbox(stage, owners[0], Duration::ZERO).await;
         let mut second = Redis::with_inbox(stage, owners[1], Duration::ZERO).await;
+        first.ask("SELECT 16").await;
+        assert_eq!(first.ask("SET lasting v").await, "+OK");
         second.ask("SELECT 16").await;
         // Each front end counts the keys that it has purged itself.
         for (is_first_up, expected) in [(true, "expired_keys:0 "), (false, "expired_keys:1 ")] {
@@ -129,6 +132,24 @@ fn one_front_end_purges_a_bundle_and_the_next_takes_over_within_seconds() {
             sleep(11 * SECOND).await;
             let info = second.ask("INFO stats").await;
             assert!(info.contains(expected), "{info}");
+        }
+    });
+}
+
+#[test]
+fn info_counts_the_keys_with_an_expiry_at_the_writer_and_elsewhere() {
+    play_with_each_writer(async |_, mut near, mut far| {
+        for (command, expected) in [
+            ("MSET a 1 b 1 c 1", "db16:keys=3,expires=0,"),
+            ("EXPIRE a 900", "db16:keys=3,expires=1,"),
+            ("SET d 1 EX 900", "db16:keys=4,expires=2,"),
+            ("PERSIST a", "db16:keys=4,expires=1,"),
+            ("PEXPIRE d 1", "db16:keys=3,expires=0,"),
+        ] {
+            far.ask(command).await;
+            sleep(5 * SECOND).await;
+            let info = near.ask("INFO keyspace").await;
+            assert!(info.contains(expected), "{command}: {info}");
         }
     });
 }

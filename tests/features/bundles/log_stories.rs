@@ -1,10 +1,11 @@
 //! All readers of a bundle see the keys in its log, and the log ends when nobody writes.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, ClientConfig};
-use dkvs_commands::transaction::{KeyRecord, key_order};
+use dkvs_commands::transaction::{AttemptPages, KeyRecord, key_order};
 use dkvs_driver::register::pages::download::Download;
 use dkvs_proto::page::Descriptor;
 use dkvs_testkit::network::Link;
@@ -29,8 +30,14 @@ async fn open_bundle(client: &Client) -> Redis {
 }
 
 async fn has_log(client: &Client) -> bool {
-    let bundle = client.driver().bundle(16).open().await.unwrap().slot.value;
-    bundle.as_ref().and_then(Descriptor::of).is_some_and(|bundle| bundle.has_log())
+    let mut opened = client.driver().bundle(16).open().await.unwrap();
+    let snapshot = opened.snapshot();
+    let look = |pages: AttemptPages| {
+        let bundle = snapshot.working_copy(&pages);
+        let has_log = bundle.has_log();
+        ready(bundle.discard().map(|()| has_log))
+    };
+    opened.reader.run(look).await.unwrap()
 }
 
 /// Runs a command for the keys from `first` on, in steps of `step`.
@@ -91,12 +98,14 @@ fn a_download_in_mid_lap_has_each_key_once_and_in_order() {
 }
 
 #[test]
-fn a_bundle_whose_keys_are_all_deleted_leaves_no_log() {
+fn a_bundle_whose_keys_are_all_deleted_keeps_only_the_header_of_its_writer() {
     play(layout(1, "A"), async |_, client| {
         let mut redis = write_into_both(&client).await;
         for_keys(&mut redis, 0, 1, "'DEL', i .. ':1'").await;
         sleep(REST).await;
-        assert_eq!(client.driver().bundle(16).open().await.unwrap().slot.value, None);
+        let bundle = client.driver().bundle(16).open().await.unwrap().slot.value.unwrap();
+        let bundle = Descriptor::of(&bundle).unwrap();
+        assert_eq!((bundle.key_count(), bundle.flat_len, bundle.root.count), (0, 0, 1));
     });
 }
 
@@ -124,7 +133,7 @@ fn a_script_runs_while_the_commit_before_it_is_in_flight_and_again_if_that_is_re
         assert_eq!([one.0, other.0], [":3", ":4"]);
         assert!(other.1 - one.1 < SCRIPT_TIME * 5 / 4, "{:?}", other.1 - one.1);
 
-        // This outdates the guess on which the next script runs.
+        // This outdates the state on which the next script runs.
         assert_eq!(rival.ask("INCRBY n 10").await, ":14");
         let (one, other) =
             join!(increment(&mut first, Duration::ZERO), increment(&mut second, SCRIPT_TIME / 2));

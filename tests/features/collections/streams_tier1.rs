@@ -1,7 +1,7 @@
 //! Streams in the Redis front end: waiting readers, several streams, and clusters that are not upgraded yet.
 
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
-use dkvs_tests::{Cluster, Plan, eventually};
+use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 
 /// Has each command wait, in this order.
 async fn block(front_end: &RedisFrontEnd, db: u8, commands: &[&str]) -> Vec<RawClient> {
@@ -22,7 +22,8 @@ async fn block(front_end: &RedisFrontEnd, db: u8, commands: &[&str]) -> Vec<RawC
 #[tokio::test]
 async fn an_entry_wakes_all_readers_but_only_one_consumer_of_a_group() {
     let cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = [RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await];
+    let open = async |server: usize| RedisFrontEnd::of(&cluster, cluster.servers()[server], PATIENCE).await;
+    let front_ends = [open(0).await, open(1).await];
     for db in [101, 16] {
         let mut producer = front_ends[1].select(db).await;
         producer.check(&[("XADD s 1 f old; XGROUP CREATE s g $", "OK")]).await;

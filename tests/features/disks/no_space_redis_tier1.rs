@@ -53,7 +53,7 @@ async fn expired_keys_of_a_bundle_are_read_without_any_free_space_once_no_clock_
     let mut client = front_end.select(16).await;
     client.check(&[("SET lasting v; SET old v EX 10; SET fresh v EX 100", "OK")]).await;
     fill(&cluster, NOTHING).await;
-    cluster.advance_clocks(100_700);
+    front_end.advance_clocks(&cluster, 100_700);
     let table = [
         ("MGET lasting old", "[v, nil]"),
         ("EVAL \"return redis.call('ttl','old')\" 0", "-2"),
@@ -65,7 +65,7 @@ async fn expired_keys_of_a_bundle_are_read_without_any_free_space_once_no_clock_
     client.send("GET fresh\r\n").await;
     let early = timeout(Duration::from_millis(300), client.reply()).await;
     assert!(early.is_err(), "another server may still show the key, but the reply is {early:?}");
-    cluster.advance_clocks(1_000);
+    front_end.advance_clocks(&cluster, 1_000);
     assert_eq!(client.reply().await, "nil");
 }
 

@@ -8,7 +8,6 @@ use dkvs_driver::error::Error;
 use dkvs_driver::register::{Changed, RegisterDriver};
 
 use dkvs_driver::attempt::RegisterTransaction;
-use dkvs_driver::attempt::forecast::Forecast;
 
 /// Runs a command as a Redis client would: as a transaction if its reply may be long, and otherwise at the owners.
 pub(crate) async fn run_command(
@@ -18,7 +17,8 @@ pub(crate) async fn run_command(
     if command.class() != Class::Long {
         return register.run(command).await;
     }
-    let mut transaction = RegisterTransaction::new(register.clone(), Forecast::CONTENDED);
+    let mut transaction = RegisterTransaction::new(register.clone());
+    transaction.reserve_first();
     loop {
         let snapshot = transaction.read().await?;
         let run = |pages: AttemptPages| {

@@ -21,11 +21,13 @@ use dkvs_proto::message::register::{
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::{Answer, Request};
 use dkvs_proto::register::Accepted;
+use dkvs_redis::Config;
 use dkvs_replica::registers::storage_key_of;
 use dkvs_storage::{Contents, Durability, Keyspace};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use crate::helpers::stage::{Stage, index, name, play_with};
+use crate::helpers::redis_stage::{Redis, give_inbox};
+use crate::helpers::stage::{LONG, Stage, index, layout, name, play_with};
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -54,14 +56,45 @@ fn wall_ms_of(server: &ServerName) -> u64 {
 
 /// Plays a story in which only votes are synced.
 pub(crate) fn play(first: Layout, story: impl AsyncFnOnce(&Stage, Client)) {
+    CLOCK_ERRORS_MS.take();
+    play_with(first, configure, async |stage| story(stage, stage.register_client()).await);
+}
+
+/// Like [`play`], with servers through which front ends reach each other.
+pub(crate) fn play_with_inboxes(first: Layout, story: impl AsyncFnOnce(&Stage, Client)) {
     let settings = |config: &mut ServerConfig| {
-        let server = config.ring.servers()[config.me].name.clone();
-        config.wall_clock = Arc::new(move || wall_ms_of(&server));
-        config.durability = Durability::Memory;
-        (config.is_original, config.table_bytes_max) = (!ARE_COPIES.get(), CACHE_BYTES.get());
+        configure(config);
+        give_inbox(config);
     };
     CLOCK_ERRORS_MS.take();
-    play_with(first, settings, async |stage| story(stage, stage.register_client()).await);
+    play_with(first, settings, async |stage| {
+        sleep(LONG).await;
+        story(stage, stage.register_client()).await;
+    });
+}
+
+/// Plays a story twice, with connections to database 16 at two front ends. Each of them is its writer once.
+pub(crate) fn play_with_each_writer(story: impl AsyncFn(&Stage, Redis, Redis)) {
+    for is_first_writer in [true, false] {
+        play_with_inboxes(layout(3, "ABC"), async |stage, _| {
+            let config = || Config { flush: Some(true), ..Config::default() };
+            let mut first = Redis::with_inbox_and(stage, 'A', config()).await;
+            let mut second = Redis::with_inbox_and(stage, 'B', config()).await;
+            for redis in [&mut first, &mut second] {
+                assert_eq!(redis.ask("SELECT 16").await, "+OK");
+            }
+            let writer = if is_first_writer { &mut first } else { &mut second };
+            assert_eq!([writer.ask("SET claim 1").await, writer.ask("DEL claim").await], ["+OK", ":1"]);
+            story(stage, first, second).await;
+        });
+    }
+}
+
+fn configure(config: &mut ServerConfig) {
+    let server = config.ring.servers()[config.me].name.clone();
+    config.wall_clock = Arc::new(move || wall_ms_of(&server));
+    config.durability = Durability::Memory;
+    (config.is_original, config.table_bytes_max) = (!ARE_COPIES.get(), CACHE_BYTES.get());
 }
 
 pub(crate) fn round(number: u64) -> Round {

@@ -7,7 +7,7 @@ use dkvs_storage::Keyspace;
 use futures::TryStreamExt;
 use tokio::time::sleep;
 
-use crate::helpers::redis_stage::Redis;
+use crate::helpers::redis_stage::{Redis, bundle_owners};
 use crate::helpers::register_stage::play;
 use crate::helpers::stage::{LONG, layout};
 
@@ -53,7 +53,12 @@ fn redis_clients_and_browsers_see_a_string_and_its_pages_go_with_it() {
             assert_eq!(redis.ask("DEL b c").await, ":2");
         }
         sleep(LONG).await;
-        assert!("ABCD".chars().all(|server| stage.disk(server).entries(Keyspace::Pages).is_empty()));
+        // The bundle keeps its head, and the header that names its writer.
+        let owners = bundle_owners(&client, 16);
+        for server in "ABCD".chars() {
+            let count = if owners.contains(server) { 2 } else { 0 };
+            assert_eq!(stage.disk(server).entries(Keyspace::Pages).len(), count, "{server}");
+        }
     });
 }
 

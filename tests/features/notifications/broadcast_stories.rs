@@ -6,9 +6,9 @@ use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
-use super::tracking_stories::{another_front_end, news, select, talk, tracker};
+use super::tracking_stories::{news, select, talk, tracker};
 use crate::helpers::redis_stage::Redis;
-use crate::helpers::register_stage::play;
+use crate::helpers::register_stage::{play, play_with_each_writer};
 use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, layout};
 
 const ALL_STALE: &str = ">2 invalidate _";
@@ -16,9 +16,7 @@ const ALL_STALE: &str = ">2 invalidate _";
 #[test]
 #[ignore = "second tier"]
 fn each_write_through_any_front_end_is_told_once_and_a_checkpoint_never() {
-    play(layout(3, "ABC"), async |stage, client| {
-        let front_end = Redis::start(&client).await;
-        let mut far = select(&another_front_end(stage).await, 16).await;
+    play_with_each_writer(async |_, front_end, mut far| {
         far.ask("MSET a 0 y 0").await;
         let mut listener = tracker(&front_end, 17, "BCAST PREFIX a PREFIX b").await;
         let long = format!("RPUSH b{}", " element".repeat(5_000));
@@ -32,12 +30,8 @@ fn each_write_through_any_front_end_is_told_once_and_a_checkpoint_never() {
             writer.ask("MSET a 1 a2 1").await;
             assert_eq!(news(&mut listener, LONG).await, ">2 invalidate *2 a a2");
         }
-        stage.link(CLIENT, "ABC", Link::Cut);
-        for write in ["MSET z 1 y 1", "SET b 1", "DEL b"] {
-            far.ask(write).await;
-        }
-        stage.link(CLIENT, "ABC", Link::Whole);
-        assert_eq!(news(&mut listener, LONG).await, "!b", "the log has a key that both states lack");
+        talk(&mut far, "MULTI; MSET z 1 y 1; SET b 1; DEL b; EXEC").await;
+        assert_eq!(news(&mut listener, LONG).await, "!b", "no version of the bundle has had this key");
     });
 }
 

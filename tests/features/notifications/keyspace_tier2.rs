@@ -132,7 +132,7 @@ async fn each_expiry_is_told_once_although_three_front_ends_race_for_it() {
     let for_each =
         |range: &str, call: &str| format!("EVAL \"for i = {range} do redis.call({call}) end return 1\" 0");
     assert_eq!(clients[2].ask(&for_each(&format!("1, {KEYS}"), "'SET', i, 1, 'EX', 600")).await, "1");
-    cluster.advance_clocks(700_000);
+    front_ends[0].advance_clocks(&cluster, 700_000);
 
     let race = async |client: &mut RawClient| {
         for first in (1..KEYS).step_by(500) {

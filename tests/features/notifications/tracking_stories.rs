@@ -1,27 +1,19 @@
 //! Clients that cache are told of each change of the keys that they have read.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::ClientConfig;
 use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::{Redis, bundle_owners};
-use crate::helpers::register_stage::{play, wall_ms};
-use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, layout};
+use crate::helpers::register_stage::{play, play_with_each_writer};
+use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, layout};
 
 pub(super) async fn select(front_end: &Redis, db: u8) -> Redis {
     let mut redis = front_end.another();
     assert_eq!(redis.ask(&format!("SELECT {db}")).await, "+OK");
     redis
-}
-
-pub(super) async fn another_front_end(stage: &Stage) -> Redis {
-    let client = stage.client_at('w', ClientConfig::default());
-    client.driver().set_wall_clock(Arc::new(wall_ms));
-    Redis::start(&client).await
 }
 
 pub(super) async fn tracker(front_end: &Redis, db: u8, options: &str) -> Redis {
@@ -51,9 +43,8 @@ pub(super) async fn news(redis: &mut Redis, time: Duration) -> String {
 
 #[test]
 fn a_key_of_a_bundle_stays_cached_until_it_changes_through_any_front_end() {
-    play(layout(3, "ABC"), async |stage, client| {
-        let mut reader = tracker(&Redis::start(&client).await, 16, "").await;
-        let mut writer = select(&another_front_end(stage).await, 16).await;
+    play_with_each_writer(async |_, front_end, mut writer| {
+        let mut reader = tracker(&front_end, 16, "").await;
         writer.ask("MSET a 1 b 1 c 1").await;
         assert_eq!(talk(&mut reader, "GET a; MGET b x; EXISTS y").await, "1 *2 1 _ :0");
         assert_eq!(talk(&mut writer, "INCR c; WATCH x; UNWATCH").await, ":2 +OK +OK");
@@ -105,9 +96,7 @@ fn an_invalidation_comes_after_the_read_and_before_the_reply_to_the_clients_own_
 #[test]
 fn with_noloop_a_client_hears_of_no_write_of_its_own_and_of_the_next_by_another() {
     const RENEW: &str = "EVAL \"redis.call('EXPIRE', 'a', 900) return redis.call('EXISTS', 'a')\" 0";
-    play(layout(3, "ABC"), async |stage, client| {
-        let front_end = Redis::start(&client).await;
-        let mut far_writer = select(&another_front_end(stage).await, 16).await;
+    play_with_each_writer(async |_, front_end, mut far_writer| {
         let mut redis = tracker(&front_end, 16, "OPTIN NOLOOP").await;
         let mut neighbor = tracker(&front_end, 16, "NOLOOP").await;
         let renew = format!("CLIENT CACHING YES; {RENEW}");
@@ -134,18 +123,11 @@ fn with_noloop_a_client_hears_of_no_write_of_its_own_and_of_the_next_by_another(
 }
 
 #[test]
-#[ignore = "second tier"]
 fn with_noloop_a_write_hides_no_change_that_has_come_just_before_it() {
-    play(layout(3, "ABC"), async |stage, client| {
-        let mut redis = tracker(&Redis::start(&client).await, 16, "NOLOOP").await;
-        let mut other = select(&another_front_end(stage).await, 16).await;
+    play_with_each_writer(async |_, front_end, mut other| {
+        let mut redis = tracker(&front_end, 16, "NOLOOP").await;
         for write in ["INCR a", "DEL a", "SETNX a 0"] {
             talk(&mut redis, "DEL a; GET a").await;
-            // The follower of a busy bundle only polls, so it finds the other's write after the client's own.
-            for _ in 0..120 {
-                other.ask("INCR busy").await;
-                sleep(A_MOMENT / 10).await;
-            }
             other.ask("INCR a").await;
             let heard = talk(&mut redis, write).await + &news(&mut redis, A_MOMENT).await;
             assert!(heard.contains("!a"), "{write}: {heard}");
@@ -154,13 +136,13 @@ fn with_noloop_a_write_hides_no_change_that_has_come_just_before_it() {
 }
 
 #[test]
-fn with_noloop_a_write_stays_silent_if_the_follower_sees_it_before_its_commit_ends() {
+fn with_noloop_a_write_stays_silent_if_the_answer_to_its_commit_is_late() {
     const TRIP: Duration = Duration::from_millis(20);
     play(layout(3, "ABC"), async |stage, client| {
         let mut redis = tracker(&Redis::start(&client).await, 16, "NOLOOP").await;
         talk(&mut redis, "SET a 0; GET a").await;
         let proposer = &bundle_owners(&client, 16)[..1];
-        // One of these delays holds back the answer to the commit, while the follower's reads pass.
+        // One of these delays holds back the answer to the commit.
         for count in 1..12 {
             sleep(A_MOMENT).await;
             stage.link(CLIENT, proposer, Link::Slow(TRIP));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dkvs::register::Collection;
 use dkvs::{Client, Operation};
 use dkvs_driver::read::cache::ReadCacheConfig;
+use dkvs_proto::page::Descriptor;
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -27,14 +28,21 @@ fn play_all(story: impl AsyncFn(&Stage, &Client, &mut Redis)) {
     play_in(&[100, 101, 16], story);
 }
 
-/// In each of these databases, `k` is cached with one byte.
+/// Plays a story with the kinds of keys that are cached. A bundle's writer needs no cache.
+fn play_cached(story: impl AsyncFn(&Stage, &Client, &mut Redis)) {
+    play_in(&[100, 101], story);
+}
+
+/// In each of these databases, `k` has one byte. Outside a bundle it is cached.
 fn play_in(databases: &[u8], story: impl AsyncFn(&Stage, &Client, &mut Redis)) {
     for db in databases {
         play(layout(3, "ABC"), async |stage, client| {
             let mut redis = Redis::start(&client).await;
             redis.ask(&format!("SELECT {db}")).await;
             assert_eq!(redis.ask("SET k a").await, "+OK");
-            warm(&mut redis, &client, "GET k", "$1 a").await;
+            if *db != 16 {
+                warm(&mut redis, &client, "GET k", "$1 a").await;
+            }
             story(stage, &client, &mut redis).await;
         });
     }
@@ -42,7 +50,7 @@ fn play_in(databases: &[u8], story: impl AsyncFn(&Stage, &Client, &mut Redis)) {
 
 #[test]
 fn a_pipeline_of_hits_takes_one_barrier_to_each_of_two_owners() {
-    play_all(async |stage, client, redis| {
+    play_cached(async |stage, client, redis| {
         let reads = Vec::from_iter((0..100).map(|number| format!("STRLEN absent{number}")));
         redis.ask_each(&reads).await;
         let hits = client.driver().read_cache_hits();
@@ -73,7 +81,7 @@ fn a_stale_hit_is_read_again_before_a_later_write() {
 
 #[test]
 fn a_batch_mixes_hits_with_stale_and_new_keys() {
-    play_in(&[100, 101], async |_, client, redis| {
+    play_cached(async |_, client, redis| {
         warm(redis, client, "MGET k other", "*2 $1 a $-1").await;
         redis.ask("MSET other b new c").await;
         assert_eq!(redis.ask("MGET new k other").await, "*3 $1 c $1 a $1 b");
@@ -82,7 +90,7 @@ fn a_batch_mixes_hits_with_stale_and_new_keys() {
 
 #[test]
 fn a_cached_value_expires() {
-    play_all(async |_, client, redis| {
+    play_cached(async |_, client, redis| {
         redis.ask("SET k b PX 1000").await;
         let written = Instant::now();
         warm(redis, client, "GET k", "$1 b").await;
@@ -93,7 +101,7 @@ fn a_cached_value_expires() {
 
 #[test]
 fn a_hit_needs_a_quorum_and_no_particular_owner() {
-    play_in(&[100, 101], async |stage, _, redis| {
+    play_cached(async |stage, _, redis| {
         stage.link(CLIENT, "B", Link::Cut);
         let began = Instant::now();
         assert_eq!(redis.ask("GET k").await, "$1 a");
@@ -210,7 +218,7 @@ fn hits_count_as_requests_of_their_owners() {
 
 #[test]
 fn stale_hits_of_one_key_share_the_barriers_of_their_second_try() {
-    play_in(&[100, 101], async |stage, client, redis| {
+    play_cached(async |stage, client, redis| {
         client.put("k", "bb").await.unwrap();
         client.register(1, "k").set("bb").await.unwrap();
         let before = stage.network.sent().messages;
@@ -238,7 +246,7 @@ fn commands_that_cannot_use_their_entry_do_not_pause_the_cache() {
 }
 
 #[test]
-fn a_script_waits_for_the_hits_before_it_and_later_reads_for_the_script() {
+fn a_script_waits_for_the_reads_before_it_and_later_reads_for_the_script() {
     play_in(&[16], async |_, _, redis| {
         redis.ask("SET k bb").await;
         let commands = ["STRLEN k", "EVAL redis.call([[set]],[[k]],333) 0", "STRLEN k"].map(String::from);
@@ -247,49 +255,21 @@ fn a_script_waits_for_the_hits_before_it_and_later_reads_for_the_script() {
 }
 
 #[test]
-#[ignore = "second tier"]
-fn one_root_serves_all_keys_of_a_bundle() {
-    play_in(&[16], async |_, client, redis| {
-        let each = |command: &str| {
-            Vec::from_iter((0..2_000).map(|number| command.replace('#', &number.to_string())))
-        };
-        for commands in [each("SET job:# # EX 900"), each("HSET h # #"), vec!["WATCH absent".into()]] {
-            for commands in commands.chunks(100) {
-                redis.ask_each(commands).await;
-            }
-        }
-        warm(redis, client, "EXISTS absent", ":0").await;
-        let hits = client.driver().read_cache_hits();
-        for number in 0..2_000 {
-            let commands = [
-                format!("STRLEN job:{number}"),
-                format!("EXISTS job:{number}:lock"),
-                format!("HSTRLEN h {number}"),
-            ];
-            let found = format!(":{}", number.to_string().len());
-            assert_eq!(redis.ask_each(&commands).await, [&found, ":0", &found]);
-        }
-        assert_eq!(client.driver().read_cache_hits() - hits, 6_000);
-    });
-}
-
-#[test]
 fn a_read_of_an_expired_key_in_a_bundle_deletes_it() {
     play_in(&[16], async |_, client, redis| {
         redis.ask("SET k b PX 1000").await;
         let written = Instant::now();
-        warm(redis, client, "GET k", "$1 b").await;
+        assert_eq!(redis.ask("GET k").await, "$1 b");
         sleep_until(written + Duration::from_millis(1_002)).await;
-        let hits = client.driver().read_cache_hits();
         assert_eq!(redis.ask("GET k").await, "$-1");
-        assert_eq!(client.driver().read_cache_hits(), hits);
-        assert_eq!(dkvs::Register::from(client.driver().bundle(16)).get().await.unwrap(), None);
+        let bundle = client.driver().bundle(16).open().await.unwrap().slot.value.unwrap();
+        assert_eq!(Descriptor::of(&bundle).unwrap().key_count(), 0);
     });
 }
 
 #[test]
 fn the_cache_works_while_all_servers_are_slow() {
-    play_all(async |stage, client, redis| {
+    play_cached(async |stage, client, redis| {
         stage.link(CLIENT, "ABC", Link::Slow(Duration::from_millis(8)));
         let reads = Vec::from_iter((0..20).map(|number| format!("STRLEN absent{number}")));
         for _ in 0..20 {
@@ -308,7 +288,7 @@ fn the_cache_works_while_all_servers_are_slow() {
 }
 
 #[test]
-fn a_hit_in_a_bundle_needs_a_quorum() {
+fn a_read_at_the_writer_of_a_bundle_needs_a_quorum() {
     play_in(&[16], async |stage, _, redis| {
         stage.kill('B');
         assert_eq!(redis.ask("GET k").await, "$1 a");

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use dkvs::Register;
 use dkvs_commands::Command;
 use dkvs_commands::transaction::Changes;
+use dkvs_core::register::Value;
 use dkvs_driver::attempt::RegisterTransaction;
-use dkvs_driver::attempt::forecast::Forecast;
 use dkvs_driver::register::RegisterSnapshot;
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep};
@@ -27,60 +27,71 @@ async fn end_with(
     transaction.end(slot, Changes::default()).await.unwrap().is_some()
 }
 
-/// Runs a command until it counts. Returns the values that it has seen, guesses with a question mark.
-async fn run(register: &Register, forecast: &mut Forecast, command: &Command) -> String {
-    let mut transaction = RegisterTransaction::new(register.driver().clone(), std::mem::take(forecast));
+/// A value and its version.
+type Known = (Option<Value>, u64);
+
+/// Runs a command until it counts, at first on a `known` state. Returns the values that it has seen, and its result.
+async fn run(register: &Register, mut known: Option<Known>, command: &Command) -> (String, Option<Known>) {
+    let mut transaction = RegisterTransaction::new(register.driver().clone());
     let mut seen = Vec::new();
     loop {
-        let snapshot = transaction.read().await.unwrap();
-        let value = snapshot.slot.value.as_ref().map_or(Bytes::from("-"), |value| value.bytes.clone());
-        seen.push(format!("{}{}", String::from_utf8_lossy(&value), if snapshot.is_guess { "?" } else { "" }));
-        if end_with(&mut transaction, snapshot, command).await {
-            *forecast = transaction.take_forecast();
-            return seen.join(" ");
+        let RegisterSnapshot { mut slot, .. } = match known.take() {
+            Some((value, version)) => transaction.assume(value, version),
+            None => transaction.read().await.unwrap(),
+        };
+        let value = slot.value.as_ref().map_or(Bytes::from("-"), |value| value.bytes.clone());
+        seen.push(String::from_utf8_lossy(&value).into_owned());
+        command.run(&mut slot);
+        let value = slot.value.clone();
+        if let Some(version) = transaction.end(slot, Changes::default()).await.unwrap() {
+            return (seen.join(" "), Some((value, version)));
         }
     }
 }
 
 #[test]
-fn a_client_that_is_alone_guesses_and_a_guess_counts_only_with_its_commit() {
+fn an_assumed_snapshot_counts_only_if_its_commit_or_its_barrier_finds_the_same_version() {
     play(layout(3, "ABC"), async |_, client| {
         let counter = client.register(1, key_of("ABC"));
-        let forecast = &mut Forecast::default();
-        for seen in ["-", "1", "2?", "3?"] {
-            assert_eq!(run(&counter, forecast, &INCR).await, seen);
+        let mut known = None;
+        for (is_outdated, command, expected) in [
+            (false, INCR, "-"),
+            (false, INCR, "1"),
+            (true, INCR, "2 12"),
+            (false, Command::Fetch, "13"),
+            (true, Command::Fetch, "13 23"),
+        ] {
+            if is_outdated {
+                counter.add(10).await.unwrap();
+            }
+            let (seen, result) = run(&counter, known, &command).await;
+            assert_eq!(seen, expected);
+            known = result;
         }
-        counter.add(10).await.unwrap();
-        for seen in ["4? 14", "15", "16?"] {
-            assert_eq!(run(&counter, forecast, &INCR).await, seen);
-        }
-        counter.add(10).await.unwrap();
-        assert_eq!(run(&counter, forecast, &Command::Fetch).await, "17? 27");
-        assert!(forecast.is_empty());
     });
 }
 
 #[test]
-fn a_transaction_that_only_reads_takes_as_long_as_a_read_and_a_guess_as_a_change() {
+fn a_transaction_that_only_reads_takes_as_long_as_a_read_and_one_on_an_assumed_snapshot_as_a_change() {
     play(layout(3, "ABC"), async |_, client| {
         let counter = client.register(1, key_of("ABC"));
-        let forecast = &mut Forecast::default();
         let time = async |operation: std::pin::Pin<Box<dyn Future<Output = ()> + '_>>| {
             sleep(A_MOMENT).await;
             let start = Instant::now();
             operation.await;
             start.elapsed()
         };
+        let mut known = None;
         for _ in 0..3 {
-            run(&counter, forecast, &INCR).await;
+            known = run(&counter, known, &INCR).await.1;
             value(&counter).await;
         }
-        let guess = time(Box::pin(async { drop(run(&counter, forecast, &INCR).await) })).await;
-        assert_eq!(guess, time(Box::pin(async { drop(counter.add(1).await) })).await);
+        let assumed = time(Box::pin(async { drop(run(&counter, known, &INCR).await) })).await;
+        assert_eq!(assumed, time(Box::pin(async { drop(counter.add(1).await) })).await);
         let read = time(Box::pin(async { drop(value(&counter).await) })).await;
-        let reading = async { drop(run(&counter, &mut Forecast::default(), &Command::Fetch).await) };
+        let reading = async { drop(run(&counter, None, &Command::Fetch).await) };
         assert_eq!(time(Box::pin(reading)).await, read);
-        assert!(read < guess);
+        assert!(read < assumed);
     });
 }
 
@@ -94,7 +105,7 @@ fn an_expiry_ends_on_time_at_the_server_that_told_the_time_and_late_at_any_other
                 set_clock_error('A', -90);
             }
             let asked = Instant::now();
-            let mut transaction = RegisterTransaction::new(lock.driver().clone(), Forecast::default());
+            let mut transaction = RegisterTransaction::new(lock.driver().clone());
             let snapshot = transaction.read().await.unwrap();
             if fails_over {
                 stage.link('A', "BCY", Link::Cut);

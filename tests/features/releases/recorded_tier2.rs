@@ -160,7 +160,7 @@ async fn assert_cluster_opens_whole(recorded: Recorded, directory: &Path) {
     cluster.settle().await;
     // No front end has run yet that could have ended the log.
     let bundle = client.driver().bundle(16).open().await.unwrap();
-    let has_log = bundle.slot.value.as_ref().and_then(Descriptor::of).is_some_and(|it| it.has_log());
+    let has_log = bundle.slot.value.as_ref().and_then(Descriptor::of).is_some_and(|it| it.has_head());
     assert_eq!(has_log, recorded.name.starts_with("0.6.0"), "{}", recorded.name);
     let front_end = RedisFrontEnd::open(&cluster).await;
     recorded.assert_whole(front_end.address()).await;

@@ -10,7 +10,7 @@ use dkvs_testkit::network::Link;
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::redis_stage::{Redis, bundle_owners};
-use crate::helpers::register_stage::{play, wall_ms};
+use crate::helpers::register_stage::{play, play_with_each_writer, play_with_inboxes, wall_ms};
 use crate::helpers::stage::{A_MOMENT, LONG, Stage, layout};
 use crate::watches::stories::{at_once, keeps_waiting};
 
@@ -63,7 +63,7 @@ async fn fill(redis: &mut Redis) {
     write(redis, &format!("MSET {}", words(0..1_000, |number| format!("key:{number} {number:020}")))).await;
 }
 
-/// The messages of twenty slow writes, while a client waits at a front end that fetches each page that it looks at.
+/// The messages of twenty slow writes, while a client waits at another front end.
 async fn messages_beside(
     stage: &Stage,
     waiter: &mut Redis,
@@ -84,13 +84,10 @@ async fn messages_beside(
 
 #[test]
 fn a_write_to_a_bundle_costs_about_the_same_beside_one_awaited_key_and_beside_hundreds() {
-    play(layout(3, "ABC"), async |stage, client| {
-        let mut writer = select(Redis::start(&client).await, 16).await;
-        let mut waiter = select(Redis::without_page_cache(&waiting_client(stage)).await, 16).await;
+    play_with_each_writer(async |stage, mut writer, mut waiter| {
         fill(&mut writer).await;
         let mut messages = Vec::new();
         for count in [1, 300] {
-            // The first lies beside the written key, so that its leaf has to be compared.
             let wait =
                 format!("BLPOP key:7:jobs {} 4", words(1..count, |number| format!("{number}:queue:0")));
             messages.push(messages_beside(stage, &mut waiter, &wait, &mut writer, "INCR key:7:count").await);
@@ -119,10 +116,12 @@ fn a_write_to_a_stream_in_a_register_costs_the_same_beside_one_reader_and_beside
 #[test]
 #[ignore = "second tier"]
 fn a_bundle_that_is_busy_with_other_keys_sends_no_notices_and_its_waiter_outlasts_an_outage() {
-    play(layout(3, MANY_SERVERS), async |stage, client| {
+    play_with_inboxes(layout(3, MANY_SERVERS), async |stage, client| {
         let owners = start_all(stage, &client).await;
-        let mut writer = select(Redis::start(&client).await, 16).await;
-        let mut waiter = select(Redis::start(&waiting_client(stage)).await, 16).await;
+        let first = owners.chars().next().unwrap();
+        let stranger = MANY_SERVERS.chars().find(|server| !owners.contains(*server)).unwrap();
+        let mut writer = select(Redis::with_inbox(stage, first, Duration::ZERO).await, 16).await;
+        let mut waiter = select(Redis::with_inbox(stage, stranger, Duration::ZERO).await, 16).await;
         let mut messages_of_writes = async |count| {
             let before = stage.network.sent().messages;
             write_often(&mut writer, "INCR other", count, Duration::from_millis(3)).await;
@@ -133,11 +132,11 @@ fn a_bundle_that_is_busy_with_other_keys_sends_no_notices_and_its_waiter_outlast
         let writes = async {
             messages_of_writes(500).await;
             let beside = messages_of_writes(100).await;
-            // Its polls fetch the new records of the log. Notices would more than double the messages.
+            // A notice for each write would more than double the messages.
             assert!(2 * beside < 3 * alone, "{beside} messages, and {alone} without the waiter");
-            stage.link(WAITING, &owners, Link::Cut);
+            stage.link(stranger.to_ascii_lowercase(), &owners, Link::Cut);
             sleep(50 * A_MOMENT).await;
-            stage.link(WAITING, &owners, Link::Whole);
+            stage.link(stranger.to_ascii_lowercase(), &owners, Link::Whole);
             sleep(20 * A_MOMENT).await;
             messages_of_writes(200).await;
         };
@@ -155,9 +154,7 @@ fn a_bundle_that_is_busy_with_other_keys_sends_no_notices_and_its_waiter_outlast
 #[test]
 #[ignore = "second tier"]
 fn each_way_to_change_a_key_of_a_bundle_wakes_its_waiter() {
-    play(layout(3, "ABC"), async |stage, client| {
-        let mut writer = select(Redis::start(&client).await, 16).await;
-        let mut waiter = select(Redis::start(&waiting_client(stage)).await, 16).await;
+    play_with_each_writer(async |_, mut writer, mut waiter| {
         let create = "XGROUP CREATE stream group $ MKSTREAM";
         let table: [(&[&str], _, _, _); 7] = [
             (&[], "BZPOPMIN scores 0", "ZADD scores 1 first", "first"),

@@ -28,7 +28,7 @@ fn descriptor(database: &Database) -> Option<Descriptor> {
 }
 
 fn log_len(database: &Database) -> usize {
-    let Some(bundle) = descriptor(database).filter(Descriptor::has_log) else { return 0 };
+    let Some(bundle) = descriptor(database).filter(Descriptor::has_head) else { return 0 };
     let parts = database.owner.pages[&bundle.root.id].subtrees().filter(|it| it.id.level() < DIRECTORY_LEVEL);
     parts.map(|part| part.len).sum()
 }
@@ -204,7 +204,7 @@ fn a_bundle_with_a_log_has_the_size_that_it_will_have_at_rest() {
         }
     }
     let busy = descriptor(&database).unwrap();
-    assert!(busy.has_log());
+    assert!(busy.has_head());
     come_to_rest(&mut database);
     let at_rest = descriptor(&database).unwrap();
     assert_eq!((busy.flat_len, busy.key_count()), (at_rest.root.len, 80));

@@ -126,7 +126,7 @@ pub(super) fn step_in_bundle(bundle: &mut WorkingCopy<'_>, &(line, key, other): 
         "list" => return format!("{:?}", list(bundle)),
         "rename" => bundle.rename(&from, &to).unwrap(),
         "copy" => bundle.copy(&from, &to).unwrap(),
-        "watch" => _ = bundle.watch(&from).unwrap(),
+        "watch" => _ = bundle.revision(&from).unwrap(),
         "flush" if key == 0 => bundle.flush(),
         "flush" => {}
         _ => return format!("{:?}", bundle.run(&from, &parse(line).unwrap())),
@@ -231,16 +231,21 @@ fn another_clock_gives_an_expiry_its_grace_and_an_expired_key_never_returns() {
 }
 
 #[test]
-fn a_placeholder_lasts_a_minute_after_its_last_watch() {
+fn only_a_write_changes_a_revision_and_asking_for_one_writes_nothing() {
     let mut database = Database::default();
-    let revision = database.batch(|bundle| bundle.watch(&name("k"))).unwrap();
-    database.now = 100_000;
-    assert_eq!(database.batch(|bundle| bundle.watch(&name("k"))), Ok(revision));
-    database.now += 60_000;
-    assert_eq!(database.batch(|bundle| bundle.has_revision(&name("k"), revision)), Ok(true));
-    database.now += 61_000;
-    assert_eq!(database.batch(|bundle| bundle.has_revision(&name("k"), revision)), Ok(false));
+    let revision = |database: &mut Database| database.batch(|bundle| bundle.revision(&name("k")).unwrap());
+    assert_eq!(revision(&mut database), None);
     assert_eq!(database.owner.value, None);
+
+    database.ask("k", "SET v");
+    let first = revision(&mut database).unwrap();
+    database.ask("k", "GET");
+    database.ask("other", "SET v");
+    assert_eq!(revision(&mut database), Some(first));
+    database.ask("k", "SET v");
+    assert_ne!(revision(&mut database).unwrap(), first);
+    database.ask("k", "DEL");
+    assert_eq!(revision(&mut database), None);
 }
 
 #[test]

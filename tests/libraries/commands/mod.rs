@@ -3,9 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod bundle_logs;
+mod bundle_writers;
 mod bundles;
 mod collections;
-mod comparisons;
 mod costs;
 mod hyperloglogs;
 mod long_strings;

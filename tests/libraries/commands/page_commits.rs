@@ -112,6 +112,6 @@ fn a_run_on_an_event_loop_gives_up_a_search_but_not_a_push() {
             AttemptPages::new(fetched, None, dkvs_proto::page::PageIds::default(), PageLimits::default())
                 .with_work_max(100_000);
         run(&mut WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), &pages), line);
-        assert_eq!(pages.is_over_budget(), is_over_budget, "{line}");
+        assert_eq!(pages.work_left().is_none(), is_over_budget, "{line}");
     }
 }

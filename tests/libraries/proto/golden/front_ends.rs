@@ -1,10 +1,11 @@
 //! The messages between Redis front ends that have test vectors.
 
-use dkvs_proto::message::channels::{ChannelAsk, Gap, Post, Standing, Team};
+use dkvs_proto::message::channels::{ChannelAsk, EventSource, Gap, Post, Standing, Team};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{
     FrontEndAnswer, FrontEndAsk, KnownScripts, Published, ScriptsAsk, Topic, TopicKind,
 };
+use dkvs_proto::message::relay::{Chunk, LinkCall, RelayAnswer, RelayCall, SessionId};
 use dkvs_proto::message::{Answer, Request};
 
 use super::Golden;
@@ -21,7 +22,22 @@ pub(super) fn messages() -> Vec<Golden> {
     let standing = Standing { age_ms: 7, has_gaps: true };
     let scripts = |ask| FrontEndAsk::Scripts { last_flush: 7, ask };
     let known = KnownScripts { last_flush: 7, sources: vec!["a".into()] };
+    let event = Post::Event(EventSource { db: 16, version: 300 }, message.clone());
+    let chunk = Chunk { offset: 300, bytes: "hi".into() };
+    let session = SessionId { since: 5, nonce: 6 };
+    let link = LinkCall { session, number: 2, chunk: chunk.clone(), received: 9, is_listening: true };
+    let relay = |onward: &str, link| {
+        FrontEndAsk::Relay(Box::new(RelayCall { db: 32, term: 7, onward: onward.into(), link }))
+    };
+    let relayed = |name, answer| answers(name, FrontEndAnswer::Relayed(answer));
     vec![
+        asks("front_end_ask/relay", relay("", Some(link))),
+        asks("front_end_ask/relay_probe_on_detour", relay("a:1", None)),
+        relayed("front_end_answer/relayed_open", RelayAnswer::Open(chunk)),
+        relayed("front_end_answer/relayed_ended", RelayAnswer::Ended),
+        relayed("front_end_answer/relayed_forgotten", RelayAnswer::Forgotten),
+        relayed("front_end_answer/relayed_silent", RelayAnswer::Silent),
+        channels("front_end_ask/deliver_event", ChannelAsk::Deliver(vec![event])),
         channels("front_end_ask/deliver", ChannelAsk::Deliver(vec![post])),
         channels("front_end_ask/spread_posts", ChannelAsk::Spread(vec![gap])),
         channels(
