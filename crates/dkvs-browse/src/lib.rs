@@ -34,6 +34,9 @@ mod registers;
 mod streams;
 mod version;
 
+// Who runs the commands of a bundle.
+mod writer;
+
 use std::str::FromStr;
 
 use bytes::Bytes;
@@ -48,6 +51,7 @@ pub use self::search::{Names, Search};
 pub use self::space::Space;
 pub use self::summary::{KeyKind, Summary};
 use self::version::RegisterVersion;
+pub use self::writer::writer_of;
 
 /// The most keys or elements on a page.
 pub const LIMIT_MAX: usize = 200;

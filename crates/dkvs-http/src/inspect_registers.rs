@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::{BUNDLES, RegisterReport, RegisterStatus};
 use dkvs::{Client, Partition, Position, ServerIndex, ServerName};
+use dkvs_browse::writer_of;
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_json::AcceptorJson;
@@ -31,15 +32,17 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
 pub(crate) async fn bundles(client: &Client, time_max: Duration) -> Value {
     let counts = client.driver().register_counts(time_max).await.unwrap_or_default();
     let ring = client.ring();
-    let bundle = |(number, keyspace): (u8, Keyspace)| {
+    let bundle = async |(number, keyspace): (u8, Keyspace)| {
         let db = keyspace.shared_register()?.db;
         let keys = counts.get(usize::from(db)).filter(|keys| **keys > 0)?;
         let owners =
             client.driver().bundle_owners(db).into_iter().filter_map(|owner| ring.servers().get(owner));
         let owners = Vec::from_iter(owners.map(|entry| entry.name.to_string()));
-        Some(json!({ "db": number, "keys": keys, "owners": owners }))
+        let writer = writer_of(client, db, time_max).await;
+        Some(json!({ "db": number, "keys": keys, "writer": writer, "owners": owners }))
     };
-    client.numbering().databases().filter_map(bundle).collect()
+    let databases = Vec::from_iter(client.numbering().databases());
+    join_all(databases.into_iter().map(bundle)).await.into_iter().flatten().collect()
 }
 
 /// Shows each acceptor's promise and state, the proposer's first. It repairs no difference. The keys of a bundle share

@@ -55,6 +55,21 @@ fn each_type_and_size_comes_back_and_commands_work_on_it() {
 }
 
 #[test]
+fn a_database_that_has_a_writer_but_no_keys_counts_as_empty() {
+    let cluster = lone_server();
+    cluster
+        .check_redis(&[("SELECT 16; SET gone v; DEL gone", "1"), ("SELECT 17; SET gone v; DEL gone", "1")]);
+    cluster.file("lines", file(&[string(16, "k", "v")]).as_bytes());
+    cluster.run_all(&["import lines", "backup saved"]);
+    assert_eq!(cluster.run("verify --json saved").json()["databases"], json!({"16": 1}));
+    assert_eq!(cluster.run("largest --db 17 --json").json()["key_count"], 0);
+
+    cluster.check_redis(&[("SELECT 16; DEL k", "1")]);
+    assert_eq!(cluster.run("restore --json saved").json()["added"]["keys"], 1);
+    cluster.check_redis(&[("SELECT 16; GET k", "v")]);
+}
+
+#[test]
 fn largest_leads_to_the_keys_and_prefixes_that_fill_a_bundle() {
     let job =
         |number| json!({"db": 16, "key": format!("bull:mail:{number}"), "value": "v", "expires": YEAR_2100});

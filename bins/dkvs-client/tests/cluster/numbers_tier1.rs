@@ -46,6 +46,21 @@ fn a_key_of_a_redis_client_is_found_and_counted_under_its_own_number() {
 }
 
 #[test]
+fn status_names_the_writer_of_a_database_only_while_that_has_keys() {
+    let cluster = Cluster::start_with(1, 1, Vec::new());
+    cluster.redis(&["SELECT 0", "SET k v"]);
+    let status = until(&cluster, "status", |ran| cell(ran, "BUNDLE", "WRITER").is_some_and(|it| it != "-"));
+    assert_eq!(cell(&status, "BUNDLE", "WRITER"), cell(&status, "BUNDLE", "OWNERS"), "{status:?}");
+    let bundle = &cluster.run("status --json").json()["bundles"][0];
+    assert_eq!(bundle["writer"], bundle["owners"][0]);
+
+    cluster.redis(&["SELECT 0", "DEL k"]);
+    until(&cluster, "status", |ran| {
+        cell(ran, "SERVER", "KEYS") == Some("0") && !ran.text().contains("BUNDLE")
+    });
+}
+
+#[test]
 fn renumber_opens_the_closed_databases_only_once_and_with_yes() {
     let cluster = Cluster::start_configured(3, 3, Vec::new(), |config| config.has_old_numbers = true);
     cluster.run_all(&["put color green", "register set lock me"]);

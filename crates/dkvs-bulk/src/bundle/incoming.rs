@@ -37,6 +37,9 @@ const SHORT_LEN_MAX: usize = 32 << 10;
 /// The minimum bytes that the directory adds to a key's name and value.
 const KEY_OVERHEAD_MIN: usize = 15;
 
+/// A bundle is uploaded this often at most, if commits that write no key keep changing its version.
+const STORE_ATTEMPTS_MAX: usize = 5;
+
 /// Collects the keys of a bundle, in any order.
 pub(crate) struct BundleCollector {
     pub(crate) db: u8,
@@ -191,31 +194,55 @@ impl BundleCollector {
 }
 
 impl IncomingBundle {
-    /// Replaces all keys of the bundle. If `snapshot` is given, it fails if the bundle has changed since the snapshot
-    /// was read. Returns its new version.
+    /// Replaces all keys of the bundle, and returns its new version. If `snapshot` is given, it must have been read to
+    /// its end, and this fails if a key was written since.
     pub(crate) async fn store(
         &self,
         cluster: &Cluster,
         snapshot: Option<&OutgoingBundle<'_>>,
     ) -> Result<u64, Error> {
+        let mut condition = snapshot.map(|snapshot| snapshot.version);
+        for _ in 0..STORE_ATTEMPTS_MAX {
+            if let Some(version) = self.try_store(cluster, condition).await? {
+                return Ok(version);
+            }
+            let Some(snapshot) = snapshot else { break };
+            let Some(again) = Box::pin(snapshot.reread_if_unwritten(self.db)).await? else { break };
+            condition = Some(again.version);
+        }
+        Err(Error::refusal(format!(
+            "another client has written to database {} meanwhile: stop the programs that use it, and try again",
+            numbering::number_of_stored(self.db)
+        )))
+    }
+
+    /// Returns the new version, or `None` if the `condition` does not hold. That is the version which the register must
+    /// have, where `Some(None)` means that it must have no value.
+    async fn try_store(
+        &self,
+        cluster: &Cluster,
+        condition: Option<Option<u64>>,
+    ) -> Result<Option<u64>, Error> {
         let register = Register::from(cluster.client.driver().bundle(self.db));
-        let version = snapshot.map(|snapshot| snapshot.version);
         // The id is created lazily: it contains a timestamp, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| cluster.client.operation_id());
-        let write = async || {
+        let write = async || -> Result<_, Error> {
             // The flags for keyspace notifications are a setting, not data, so they are preserved.
             let flags = EventFlags::of(register.driver().open().await?.slot.value.as_ref());
             if self.key_count == 0 && flags.is_empty() {
-                assert!(snapshot.is_none(), "only an operation that may delete keys empties a bundle");
-                return Ok(register.delete().id(*id).await?.version);
+                assert!(condition.is_none(), "only an operation that may delete keys empties a bundle");
+                return Ok(Some(register.delete().id(*id).await?.version));
             }
             let set = register.set_encoded(Kind::BUNDLE, self.upload(&register, flags).await?).id(*id);
-            let set = match version {
+            let set = match condition {
                 Some(Some(version)) => set.if_version(version),
                 Some(None) => set.if_absent(),
                 None => set,
             };
-            set.await.map(|changed| changed.version).map_err(|error| self.explained(error))
+            match set.await {
+                Err(RegisterError::Conflict { .. }) => Ok(None),
+                stored => Ok(Some(stored?.version)),
+            }
         };
         Box::pin(cluster.retry(write)).await
     }
@@ -263,14 +290,6 @@ impl IncomingBundle {
             upload.push_expiry(entry).await?;
         }
         Ok(upload.finish(flags).await?)
-    }
-
-    fn explained(&self, error: RegisterError) -> Error {
-        let RegisterError::Conflict { .. } = error else { return error.into() };
-        Error::refusal(format!(
-            "another client has written to database {} meanwhile: stop the programs that use it, and try again",
-            numbering::number_of_stored(self.db)
-        ))
     }
 }
 

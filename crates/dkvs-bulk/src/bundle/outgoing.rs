@@ -2,6 +2,7 @@
 //! temporary file.
 
 use std::future::ready;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::vec;
 
 use dkvs::Bytes;
@@ -23,6 +24,8 @@ pub(crate) struct OutgoingBundle<'a> {
     download: Option<Mutex<Download>>,
     /// The unread entries of the last batch that was downloaded.
     entries: vec::IntoIter<Bytes>,
+    /// A hash of the names and revisions of all keys so far, selected or not. Each write of a key changes its revision.
+    revisions: DefaultHasher,
     /// Whether to return the key with this name.
     pub(crate) selects: &'a dyn Fn(&[u8]) -> bool,
 }
@@ -43,8 +46,19 @@ impl<'a> OutgoingBundle<'a> {
             version: download.as_ref().map(|download| download.stored.version),
             download: download.map(|download| Mutex::new(download.with_lasting_pins())),
             entries: vec::IntoIter::default(),
+            revisions: DefaultHasher::new(),
             selects: &|_| true,
         })
+    }
+
+    /// Reads the bundle again, and returns that version if it has the same keys, of which none was written. The version
+    /// alone cannot tell, because a new writer or a checkpoint changes it too. `self` must have been read to its end.
+    pub(super) async fn reread_if_unwritten(&self, db: u8) -> Result<Option<Self>, Error> {
+        let mut again = Self::open(self.cluster, db).await?;
+        // With no key selected, one call passes over all of them.
+        again.selects = &|_| false;
+        again.next_selected().await?;
+        Ok((again.revisions.finish() == self.revisions.finish()).then_some(again))
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<OutgoingKey>, Error> {
@@ -83,10 +97,11 @@ impl<'a> OutgoingBundle<'a> {
     /// Returns the entry of the next selected key.
     async fn next_selected(&mut self) -> Result<Option<Bytes>, Error> {
         while let Some(entry) = self.next_entry().await? {
-            if (self.selects)(EntryOrder::Directory.name(&entry)) {
+            let (name, record) = KeyRecord::decode(&entry).ok_or_else(malformed)?;
+            (name, record.revision).hash(&mut self.revisions);
+            if (self.selects)(name) {
                 return Ok(Some(entry));
             }
-            let (_, record) = KeyRecord::decode(&entry).ok_or_else(malformed)?;
             for _ in 0..Download::element_count(&record.value).unwrap_or(0) {
                 self.next_entry().await?;
             }

@@ -306,7 +306,7 @@ impl<'a> Import<'a> {
         if self.patcher.seal(wanted.db, version).await? {
             return Ok(());
         }
-        // Some commit has come before the seal. It may only have deleted expired keys.
+        // Some commit has come before the seal. It may only have deleted expired keys, or named a new writer.
         let mut since = Effects::default();
         wanted.likeness = Likeness::Settled;
         compare_bundle(cluster, &wanted, &mut since).await?;

@@ -1,17 +1,22 @@
-//! The part of `status` that is about bundles: their keys, and how full each one is.
+//! The part of `status` that is about bundles: their keys, how full each one is, and who writes it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dkvs::register::{BUNDLES, RegisterStatus, Voting};
 use dkvs::{Client, Ring};
-use dkvs_bulk::terminal::grouped;
+use dkvs_browse::writer_of;
+use dkvs_bulk::terminal::{grouped, one_line};
 use dkvs_core::keyspace::Keyspace;
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::output::Output;
+
+/// Reading a bundle's writer needs a majority of its owners, for which `status` waits only this long.
+const WRITER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The size of a bundle, as reported by the first of its owners that takes part in Paxos.
 #[derive(Serialize)]
@@ -20,6 +25,8 @@ pub(super) struct BundleStatus {
     keys: u64,
     bytes: u64,
     bytes_max: u64,
+    /// The server whose front end runs the bundle's commands; `None` if there is none, or it is unknown.
+    writer: Option<String>,
     owners: Vec<String>,
 }
 
@@ -70,25 +77,27 @@ async fn ask(
     let owners = client.driver().bundle_owners(stored);
     let (voter, keys) =
         owners.iter().find_map(|owner| Some((*owner, *counts.get(owner.as_usize())?.0.get(&stored)?)))?;
-    let report = client.explain_register(voter, db, "").await.ok()?;
-    let bytes = report.state.filter(|state| state.kind.is_some())?.len;
+    let report = client.explain_register(voter, db, "");
+    let (report, writer) = join(report, writer_of(client, stored, WRITER_TIME_MAX)).await;
+    let bytes = report.ok()?.state.filter(|state| state.kind.is_some())?.len;
     let owners = owners.into_iter().filter_map(|owner| ring.servers().get(owner));
     let owners = owners.map(|entry| entry.name.to_string()).collect();
-    Some(BundleStatus { db, keys, bytes, bytes_max: BUNDLE_LEN_MAX, owners })
+    Some(BundleStatus { db, keys, bytes, bytes_max: BUNDLE_LEN_MAX, writer, owners })
 }
 
 pub(super) fn write_table(bundles: &[BundleStatus], out: &mut Output) -> Result<(), Failure> {
     if bundles.is_empty() {
         return Ok(());
     }
-    let mut table = vec![["BUNDLE", "KEYS", "BYTES", "FULL", "OWNERS"].map(String::from).to_vec()];
-    for BundleStatus { db, keys, bytes, bytes_max, owners } in bundles {
+    let mut table = vec![["BUNDLE", "KEYS", "BYTES", "FULL", "WRITER", "OWNERS"].map(String::from).to_vec()];
+    for BundleStatus { db, keys, bytes, bytes_max, writer, owners } in bundles {
         let percent = bytes.saturating_mul(100) / bytes_max;
         table.push(vec![
             db.to_string(),
             grouped(*keys),
             grouped(*bytes),
             format!("{percent}%"),
+            one_line(writer.as_deref().unwrap_or("-")),
             owners.join(", "),
         ]);
     }

@@ -119,8 +119,18 @@ function showCopies(reports) {
   $('copies').replaceChildren(...items);
 }
 
-/** Shows which servers vote, how many registers they hold, and the outcomes of their commands. */
-function showRegisters(reports, hasRegisters, db0, stopped) {
+/** Names each server that is a writer, with the numbers of its Redis databases. */
+function writersInWords(bundles) {
+  const databases = new Map();
+  for (const { db, writer } of bundles.filter(bundle => bundle.writer)) {
+    databases.set(writer, [...databases.get(writer) ?? [], db]);
+  }
+  return [...databases].map(([writer, numbers]) =>
+    `${label(writer)} for database${numbers.length === 1 ? '' : 's'} ${numbers.join(', ')}`);
+}
+
+/** Shows which servers vote and write, how many registers they hold, and the outcomes of their commands. */
+function showRegisters(reports, hasRegisters, db0, stopped, bundles) {
   const row = (name, text, isOdd) => make('li', isOdd ? { class: 'busy' } : {}, make('span', {}, name), make('span', {}, text));
   const all = reports.map(report => report.registers).filter(Boolean), total = field => sum(all, one => one[field]);
   if (!hasRegisters && !all.length) {
@@ -141,9 +151,11 @@ function showRegisters(reports, hasRegisters, db0, stopped) {
   const cures = { quorum_keys: useBundle, several_keys: `${useBundle}, the same one for all keys of a step`,
     limit: 'Too large, so nothing was changed', flush_off: 'Set redis_flush', unsupported: 'Not in DKVS' };
   const some = list => [...list.slice(0, PAIRS_SHOWN), ...list.length > PAIRS_SHOWN ? [`${list.length - PAIRS_SHOWN} more`] : []];
+  const writers = writersInWords(bundles);
   $('registers').replaceChildren(
     ...stopped ? [row('Stopped', 'too few servers answer for a majority', true)] : [],
     row('Taking part', [`${reports.length - absent.length} of ${plural(reports.length, 'server')}`, ...some(absent)].join(' · '), absent.length),
+    ...writers.length ? [row('Writers', writers.join(' · '))] : [],
     row('Copies', [plural(total('registers'), 'value'), plural(total('tombstones'), 'deletion'), bytes(total('bytes'))].join(' · ')),
     row('Commands since the start', `${short(total('done'))} done · ${short(total('not_done'))} not done · ${short(total('unknown'))} unknown`),
     row('Contention', `${plural(total('conflicts'), 'failed compare-and-set')} · ${plural(total('refused_rounds'), 'collision')} between servers`),
@@ -169,6 +181,6 @@ function showCluster({ servers: all, change, has_registers: hasRegisters, redis_
   drawSparks();
   showHeadline(change, datacenters, datacenter);
   showDatacenters(datacenters, datacenter);
-  showRegisters(reports, hasRegisters, db0, haveRegistersStopped(datacenters));
+  showRegisters(reports, hasRegisters, db0, haveRegistersStopped(datacenters), bundles);
   showCopies(reports);
 }

@@ -77,6 +77,8 @@ impl Client {
 
 /// Merges the servers' lists. If the owners of a collection differ, the largest size wins.
 fn merged(mut sizes: Vec<CollectionSize>) -> Vec<LargeCollection> {
+    // A bundle without keys keeps the pages of its writer, so the servers still list it.
+    sizes.retain(|size| size.len > 0);
     sizes.sort_by_key(|size| Reverse(size.len));
     let mut seen = BTreeSet::new();
     sizes.retain(|size| seen.insert(size.name.clone()));

@@ -117,8 +117,7 @@ impl Contents {
             out.finish()?;
             let share = percent(self.expired_len, len);
             note(&format!(
-                "{share} of the bytes belong to expired keys or to placeholders, as of WATCH, which are yet to be \
-                 purged"
+                "{share} of the bytes belong to expired keys or to placeholders, which are yet to be purged"
             ));
         }
         Ok(())
