@@ -12,6 +12,7 @@ pub mod register_operation;
 pub mod registers;
 pub mod stream;
 pub mod watches;
+pub mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

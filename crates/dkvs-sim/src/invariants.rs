@@ -61,6 +61,11 @@ mod expired_bundle_keys_never_return;
 mod expiries_are_told_at_most_once;
 mod tracked_values_are_invalidated;
 
+mod blocked_clients_are_served_in_order;
+mod living_origins_lose_no_element;
+mod silent_origins_are_passed_over;
+mod terms_settle;
+
 mod blocked_stream_readers_are_woken;
 mod stream_entries_are_delivered_once;
 mod stream_groups_skip_nothing;
@@ -84,7 +89,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 56] = [
+const ALL: [Invariant; 60] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -129,6 +134,10 @@ const ALL: [Invariant; 56] = [
     ("blocked_moves_are_woken", blocked_moves_are_woken::check),
     ("tracked_values_are_invalidated", tracked_values_are_invalidated::check),
     ("expiries_are_told_at_most_once", expiries_are_told_at_most_once::check),
+    ("blocked_clients_are_served_in_order", blocked_clients_are_served_in_order::check),
+    ("living_origins_lose_no_element", living_origins_lose_no_element::check),
+    ("silent_origins_are_passed_over", silent_origins_are_passed_over::check),
+    ("terms_settle", terms_settle::check),
     ("stream_ids_grow", stream_ids_grow::check),
     ("stream_readers_miss_nothing", stream_readers_miss_nothing::check),
     ("stream_entries_are_delivered_once", stream_entries_are_delivered_once::check),

@@ -31,6 +31,8 @@ pub(crate) mod redis;
 
 mod registers;
 
+pub(crate) mod writers;
+
 use std::time::Duration;
 
 use rand::RngExt;

@@ -5,6 +5,7 @@
 //!             the faults end; servers that are down or poisoned start; a lost disk is replaced
 //!             Redis clients have their second rush, under short faults
 //!             a front end is paused or cut off for seconds, and its clients fail over
+//!             only the link between a bundle's writer and another front end is cut
 //!   healed    all faults end for good
 //!   settled   SETTLE later: from here on every operation must succeed
 //!   calm      clients finish (in quiet runs at once); all hints are delivered; the disks are read
@@ -17,11 +18,12 @@
 mod progress;
 mod redis;
 mod registers;
+mod writers;
 
 use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, SystemTime};
 
@@ -240,7 +242,7 @@ impl Simulation {
         if !self.wait("the lost disk is replaced", longest, is_whole) {
             return false;
         }
-        if !self.second_rush() || !self.absence() {
+        if !self.second_rush() || !self.absence() || !self.cut_single_link() {
             return false;
         }
         self.nemesis.heal(&mut self.world);
@@ -580,6 +582,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         scripts_stalled_until: Default::default(),
         absence_begins: AtomicU64::new(u64::MAX),
         is_absence_judged: AtomicBool::new(false),
+        only_read_at: AtomicUsize::new(usize::MAX),
         redis_finished: Default::default(),
         sweeps_wanted: Default::default(),
         sweeps_done: Default::default(),

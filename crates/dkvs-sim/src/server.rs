@@ -134,7 +134,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             config.background_bytes_max = scarcity.background_bytes_max;
         }
         let inbox = front_end::PresentInbox::default();
-        // Front ends ask each other about clients that have timed out, and forward the commands of bundles.
+        // Front ends ask each other about clients that have timed out, and relay the commands of bundles.
         let redis = &shared.plan.redis;
         config.front_end =
             (redis.short_timeout.is_some() || redis.bundle.is_some()).then(|| inbox.for_server());

@@ -122,6 +122,8 @@ pub struct Shared {
     pub(crate) absence_begins: AtomicU64,
     /// Whether its clients have made their last reads.
     pub(crate) is_absence_judged: AtomicBool,
+    /// The front end whose clients only read for now; `usize::MAX` if there is none.
+    pub(crate) only_read_at: AtomicUsize,
     /// Redis clients that have finished, and one more after the last reads.
     pub(crate) redis_finished: AtomicUsize,
     /// Number of the last sweep that was requested, counted from 1.
@@ -199,6 +201,14 @@ impl Shared {
     /// The owners of a register on the known ring.
     pub(crate) fn register_owners(&self, name: &Name) -> Vec<ServerIndex> {
         self.owners(&name.key, self.copies())
+    }
+
+    /// The front end of a bundle's last claim. It may have died since, or the claim may be undecided.
+    pub(crate) fn writer_of(&self, db: u8) -> Option<Host> {
+        let name = self
+            .recorder
+            .with(|history| history.registers.writers.claims_of(db).last()?.server.parse().ok())?;
+        Some(self.ring.servers().position(&name)?.as_usize())
     }
 
     pub(crate) fn last_puts(&self) -> MutexGuard<'_, BTreeMap<String, (ValueId, Context)>> {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use dkvs_commands::transaction::WriterHeader;
+use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_fake_disk::{LOST, Tree};
 use dkvs_proto::page::{Page, PageId};
 use dkvs_proto::register::Accepted;
@@ -15,6 +17,9 @@ use crate::seed::pick;
 
 /// The bytes of a page's storage key that stand for its register.
 const PREFIX_LEN: usize = 16;
+
+/// The first bytes of a writer's header.
+const HEADER_KEY: [u8; 8] = u64::MAX.to_be_bytes();
 
 impl Disk {
     /// The storage keys of the intact pages that the states on this disk reach.
@@ -66,6 +71,19 @@ pub(super) fn written(batch: &Batch) -> impl Iterator<Item = Page> {
         .filter(|(keyspace, ..)| *keyspace == Keyspace::Pages)
         .filter_map(|(_, _, value)| value);
     values.map(|value| Page::read(value.clone()).expect("a server writes only intact pages"))
+}
+
+/// The headers of writers among the pages of this commit, each with its bundle.
+pub(super) fn headers(batch: &Batch) -> impl Iterator<Item = (u8, WriterHeader)> {
+    let writes = batch.writes().filter(|(keyspace, ..)| *keyspace == Keyspace::Pages);
+    writes.filter_map(|(_, key, value)| {
+        let page = Page::read(value?.clone()).filter(|page| page.id().level() == 0)?;
+        let header = WriterHeader::decode(page.entry(0).filter(|entry| entry.starts_with(&HEADER_KEY))?)?;
+        let is_its_bundle = |db: &u8| {
+            PageKeys::of(&[&[*db][..], &bundle_key(*db)[..]].concat()).key(page.id())[..] == key[..]
+        };
+        Some((BUNDLES.clone().find(is_its_bundle)?, header))
+    })
 }
 
 /// The pages that a state or a page names after this commit, and that are absent then.

@@ -11,6 +11,7 @@ use dkvs_replica::{Kept, StoredRecord};
 use dkvs_storage::{Batch, Durability, Keyspace};
 
 use super::{pages, registers};
+use crate::history::writers::Claim;
 use crate::history::{Reaped, Stored};
 use crate::names::name_of;
 use crate::recorder::Recorder;
@@ -106,6 +107,10 @@ impl Recording {
             history.registers.dangling.extend(dangling.into_iter().map(|id| (self.server, now(), id)));
             for page in pages::written(batch) {
                 history.registers.pages.entry(page.id()).or_default().extend(page.bytes().last_chunk());
+            }
+            for (db, header) in pages::headers(batch) {
+                let claim = Claim { at: now(), server: header.server };
+                history.registers.writers.claims.entry((db, header.term)).or_insert(claim);
             }
         });
     }

@@ -71,6 +71,8 @@ pub struct Registers {
     pub resent: Option<super::redis::Resent>,
     /// The result of the outage after the faults, if the run had one.
     pub outage_pop: Option<super::redis::OutagePop>,
+    /// The writers of bundles.
+    pub writers: super::writers::Writers,
     /// The clients that have outlasted the absence of their front end.
     pub failed_over: Vec<super::redis::FailedOver>,
     /// What the caching client has kept in the end, if its connection has lasted.

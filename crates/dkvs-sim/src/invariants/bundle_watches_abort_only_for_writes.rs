@@ -1,24 +1,18 @@
 //! `EXEC` aborts only if the watched key may have been written after its `WATCH`. Writes of other keys, other watches
 //! and failovers are no cause.
 //!
-//! Excused: a watch whose placeholder may have expired. A flush counts as a write of every key.
+//! A flush counts as a write of every key.
 
 use super::Findings;
 use crate::checkers::bank::{Bank, Guarded};
-use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::history::bank::Step;
 use crate::history::redis::{Call, Outcome};
 
-/// The watch of an absent key lasts at least this long.
-const ABSENT_WATCH_MS: u64 = 60_000;
-
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let bank = Bank::of(evidence.history);
     for Guarded { key, watch, exec } in bank.guarded() {
-        let age_ms = (exec.returned - watch.called) / 1_000
-            + cluster_time::shortening_ms(evidence.history, exec.returned);
-        if exec.outcome == Outcome::Aborted && age_ms < ABSENT_WATCH_MS {
+        if exec.outcome == Outcome::Aborted {
             let has_cause = bank.may_flush_between(watch, exec)
                 || bank.writes(key).any(|write| may_lie_between(&bank, write, watch, exec));
             findings.claim(has_cause, || format!("nobody has written between {watch:?} and {exec:?}"));

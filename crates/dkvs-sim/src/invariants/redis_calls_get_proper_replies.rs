@@ -3,7 +3,8 @@
 //!
 //! Excused are the failures that `register_calls_succeed_after_healing` excuses, and the refusals of a small bundle.
 //! So is the rest of a pipeline that gets `BUSY` on a connection that is newer than some client's timeout, if the
-//! servers work off that backlog in the end.
+//! servers work off that backlog in the end. So is an `EXEC` without a reply, if a new term may have come since
+//! its key was watched and absent.
 
 use std::time::Duration;
 
@@ -11,7 +12,9 @@ use super::Findings;
 use crate::checkers::cluster_time;
 use crate::checkers::evidence::Evidence;
 use crate::history::SETTLE;
-use crate::history::redis::{Call, Outcome};
+use crate::history::bank::Step;
+use crate::history::redis::{Call, Outcome, Request};
+use crate::history::registers::Registers;
 use crate::trace::micros;
 
 /// A front end hears this much later that a client has left, and takes connections of that time for newcomers too.
@@ -34,11 +37,27 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
         let is_proper = match call.outcome {
             Outcome::Done(_) | Outcome::Aborted => true,
             Outcome::NothingDone(_) => may_fail || registers.has_small_bundle && call.has_found_bundle_full(),
-            Outcome::Unknown(_) => may_fail || history.servers_change || was_ahead,
+            Outcome::Unknown(_) => {
+                may_fail || history.servers_change || was_ahead || may_have_lost_watch(call, registers)
+            }
             Outcome::Malformed(_) => false,
         };
         findings.claim(is_proper, || format!("healed at {:?}: {call:?}", history.healed));
     }
+}
+
+fn may_have_lost_watch(exec: &Call, registers: &Registers) -> bool {
+    let previous = registers.redis[..exec.number].iter().rfind(|call| call.connection == exec.connection);
+    let Some(watch) = previous else { return false };
+    let may_watch_absent_key = match exec.request {
+        // A journal is watched together with its read.
+        Request::Append(_) => watch.request == Request::Read && watch.tokens().is_some_and(<[_]>::is_empty),
+        _ => matches!(watch.step(), Some(Step::Watch(_))),
+    };
+    // A disk stores a claim some time before that is decided.
+    let meanwhile = watch.called.saturating_sub(micros(SETTLE))..=exec.returned;
+    may_watch_absent_key
+        && registers.writers.claims_of(exec.name.db).any(|claim| meanwhile.contains(&claim.at))
 }
 
 fn has_met_backlog(call: &Call, all: &[Call]) -> bool {

@@ -29,7 +29,7 @@ pub(super) fn bad_host(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
 }
 
 /// Returns both directions of all links between `a` and `b`.
-fn between(a: &[Host], b: &[Host]) -> Vec<(Host, Host)> {
+pub(super) fn between(a: &[Host], b: &[Host]) -> Vec<(Host, Host)> {
     a.iter().flat_map(|&a| b.iter().flat_map(move |&b| [(a, b), (b, a)])).filter(|(a, b)| a != b).collect()
 }
 

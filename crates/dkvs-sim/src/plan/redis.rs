@@ -51,6 +51,13 @@ const EVICTING_BUNDLES: f64 = 0.25;
 /// Part of the runs with a bank that have a client with a cache.
 const CACHED_BUNDLES: f64 = 0.6;
 
+/// Part of the runs with a bundle whose second rush aims its faults at the writer and its origins.
+const STRUCK_WRITERS: f64 = 0.5;
+
+/// Part of the runs with a bank that have a [single cut](RedisPlan::has_single_cut), if they are small and plain enough.
+const SINGLE_CUTS: f64 = 0.3;
+const SINGLE_CUT_SERVERS_MAX: u16 = 5;
+
 /// The capacity of a bundle that is filled. The bank alone takes a small part of it.
 const SMALL_BUNDLE_LEN: usize = 8 << 10;
 
@@ -134,6 +141,11 @@ pub struct RedisPlan {
     pub step_limits: Option<StepLimits>,
     /// The register that holds all keys, in runs with a bundle.
     pub bundle: Option<Name>,
+    /// Whether the faults of the second rush follow the bundle's writer.
+    pub strikes_writers: bool,
+    /// Whether the last fault is one cut link between the writer and an origin. All servers then have a front end, since
+    /// a detour needs one.
+    pub has_single_cut: bool,
     /// Whether the bundle is small, and clients fill it with keys that expire.
     pub fills: bool,
     /// Whether clients flush the bundle. They then use only the bank.
@@ -174,6 +186,7 @@ impl RedisPlan {
         let redis = Self {
             short_timeout: is_impatient.then_some(short_timeout),
             is_patient: !is_impatient && impatience.random_bool(PATIENT_RUNS),
+            strikes_writers: seed::random(plan.seed, "struck writers", 0).random_bool(STRUCK_WRITERS),
             front_ends,
             keys,
             connections_per_host: CONNECTIONS.div_ceil(plan.client_hosts),
@@ -273,7 +286,15 @@ impl RedisPlan {
         // The bank alone exceeds the first budget, and a small bundle meets its own limit before the last.
         let bytes_max = *pick(&[1, 2 << 10, 1 << 20], cache);
         let caches = vec![Cache::Database(number_of_stored(db))];
+        let is_plain = plan.members.is_none() && plan.datacenters.is_none() && plan.scarcity.is_none();
+        let has_single_cut = is_plain
+            && plan.servers <= SINGLE_CUT_SERVERS_MAX
+            && seed::random(plan.seed, "has single cut", 0).random_bool(SINGLE_CUTS);
+        if has_single_cut {
+            redis.front_ends = (0..usize::from(plan.servers)).collect();
+        }
         Self {
+            has_single_cut,
             fills,
             has_caching_client: seed::random(plan.seed, "caching", 0).random_bool(CACHED_BUNDLES),
             eviction: evicts.then_some(Eviction { caches, bytes_max }),

@@ -99,6 +99,7 @@ pub(crate) async fn run(
         let number = u64::from(shared.recorder.new_redis_number());
         let recorded = Recorded::with_clock(shared.clone(), host, number, server.cluster_clock()).await?;
         let client = recorded.client().clone();
+        client.driver().set_cluster_time(server.cluster_time());
         client.driver().enable_read_cache(shared.plan.read_cache.config());
         client.driver().link_locally(vec![(shared.ring.servers()[me].name.clone(), server.local())]).await;
         let machine = Arc::new(SimMachine {

@@ -1,6 +1,7 @@
 //! The work of Redis clients. Each has one connection, and turns to any front end when that fails.
 
 mod bank;
+mod blocked;
 mod caching;
 mod failover;
 mod outage;
@@ -45,12 +46,6 @@ const POP_TIMEOUTS: u32 = 8;
 
 /// Part of the pipelines that arrive in two pieces.
 const CUT: f64 = 0.1;
-
-/// A new connection uses the read cache only once so many of its replies have been short.
-const READS_UNTIL_TRUSTED: usize = 32;
-
-/// The first fill only begins the feeds of its owners.
-const READS_UNTIL_CACHED: usize = 4;
 
 /// Attempts to read all keys in the end.
 const LAST_READS: usize = 3;
@@ -105,6 +100,7 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
     }
     if shared.redis_finished.fetch_add(1, Ordering::Relaxed) + 1 == shared.plan.redis_workers() {
         worker.read_all().await;
+        worker.serve_a_line().await;
         worker.resend_in_a_stall().await;
         worker.pop_in_an_outage().await;
         shared.redis_finished.fetch_add(1, Ordering::Relaxed);
@@ -153,19 +149,6 @@ impl Worker {
             Some(Outcome::Done(read)) => _ = self.call(&[Order { watched: read.tokens, ..append }]).await,
             // That ends the watch.
             _ => self.connection = None,
-        }
-    }
-
-    /// Reads a key until the read cache may answer, and then around another order, which may write it.
-    async fn reread(&mut self) {
-        let order = self.order();
-        let read = self.plain_read(&(order.name.clone(), order.kind));
-        self.call(&vec![read.clone(); READS_UNTIL_TRUSTED]).await;
-        for _ in 0..READS_UNTIL_CACHED {
-            self.call(std::slice::from_ref(&read)).await;
-        }
-        if order.form != Form::Watch {
-            self.call(&[read.clone(), order, read]).await;
         }
     }
 

@@ -28,6 +28,10 @@ impl Simulation {
         if shared.plan.datacenters.as_ref().is_some_and(|datacenters| datacenters.has_only_cuts) {
             return self.strike_while(Vec::new(), is_rush);
         }
+        if let Some(bundle) = shared.plan.redis.bundle.as_ref().filter(|_| shared.plan.redis.strikes_writers)
+        {
+            return self.strike_writers(bundle.db, start);
+        }
         let Some(timekeeper) = shared.plan.redis.slow_timekeeper else {
             return self.strike_while(nemesis::redis::plan(&shared.plan, start), is_rush);
         };

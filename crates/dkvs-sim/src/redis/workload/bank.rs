@@ -3,6 +3,7 @@
 //! The first clients are *sleepers*, which only wait for the inbox. As many others add an element to it in the end, so
 //! that a wait that has lasted through the faults must still end.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -22,9 +23,6 @@ const SLEEPERS: usize = 2;
 
 /// Part of the steps that use the bundle's journal, queue or lock instead.
 const SINGLE_KEYS: f64 = 0.25;
-
-/// Part of those that read their key many times, in runs that wish for cached reads.
-const REREADS: f64 = 0.4;
 
 /// Part of the other steps that use `WATCH`.
 const WATCHES: f64 = 0.25;
@@ -48,6 +46,8 @@ impl Worker {
         let RedisPlan { fills, flushes, .. } = self.shared.plan.redis;
         if index < SLEEPERS {
             self.call(&[order(bundle, Request::Step(Step::Await), Form::Blocking)]).await;
+        } else if self.shared.only_read_at.load(Ordering::Relaxed) == self.front_end {
+            self.call(&[order(bundle, Request::Read, Form::Multi)]).await;
         } else if fills && self.random.random_bool(FILLS) {
             let orders = FILL_LENS.map(|len| self.fill_order(bundle, len));
             self.call(&orders).await;
@@ -57,12 +57,7 @@ impl Worker {
             let orders = [self.bank_order(bundle), flush, self.bank_order(bundle)];
             self.call(&orders).await;
         } else if !flushes && self.random.random_bool(SINGLE_KEYS) {
-            let has_readers = self.shared.plan.read_cache.readers_per_host > 0;
-            if has_readers && self.random.random_bool(REREADS) {
-                self.reread().await;
-            } else {
-                self.step().await;
-            }
+            self.step().await;
         } else if self.random.random_bool(WATCHES) {
             self.transfer_under_watch(bundle).await;
         } else if self.random.random_bool(FOLLOWED_LEASES) {

@@ -1,8 +1,7 @@
 //! A client that caches the keys of the [bank](crate::history::bank) with `CLIENT TRACKING`, and listens for expiries.
 //!
 //! It reads a key again only after an invalidation, and keeps its cache as long as its connection lasts. In the end it
-//! compares the cache with the bundle. With broadcasts it caches only the accounts, since a list or set that exists for
-//! a moment may go untold.
+//! compares the cache with the bundle.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +21,7 @@ use crate::seed::{self, pick};
 use crate::shared::Shared;
 use crate::trace::now;
 
-/// A change has this long to reach the client. That covers a follower that gives up after an outage.
+/// A change has this long to reach the client. That covers an origin that must find a new writer.
 const INVALIDATION_MAX: Duration = Duration::from_secs(15);
 
 /// After so many pauses the client checks that its connection still works.
@@ -33,8 +32,6 @@ struct CachingClient<'a> {
     connection: Connection,
     /// The reply for each key.
     cache: BTreeMap<String, String>,
-    /// It caches the keys that begin with this.
-    prefix: &'static str,
 }
 
 /// Runs until clients must finish.
@@ -50,11 +47,7 @@ pub(super) async fn cache_and_listen(shared: Arc<Shared>, db: u8) {
 
 async fn session(shared: &Shared, db: u8, random: &mut StdRng) -> io::Result<()> {
     let mut client = CachingClient::connect(shared, db, random).await?;
-    let mut tracking = "CLIENT TRACKING ON";
-    if random.random_bool(0.5) {
-        tracking = "CLIENT TRACKING ON BCAST PREFIX account";
-        client.prefix = "account";
-    }
+    let tracking = if random.random_bool(0.5) { "CLIENT TRACKING ON BCAST" } else { "CLIENT TRACKING ON" };
     if let Reply::Error(error) = client.ask(tracking).await? {
         return Err(io::Error::other(format!("{error:?}")));
     }
@@ -84,7 +77,7 @@ impl<'a> CachingClient<'a> {
     async fn connect(shared: &'a Shared, db: u8, random: &mut StdRng) -> io::Result<Self> {
         let ip = shared.ips[*pick(&shared.plan.redis.front_ends, random)];
         let connection = timeout(shared.plan.timeout * TIMEOUTS, Connection::open(ip)).await??;
-        let mut client = Self { shared, connection, cache: BTreeMap::new(), prefix: "" };
+        let mut client = Self { shared, connection, cache: BTreeMap::new() };
         client.ask("HELLO 3").await?;
         client.ask(&format!("SELECT {db}")).await?;
         Ok(client)
@@ -96,7 +89,7 @@ impl<'a> CachingClient<'a> {
                 [("GET", "account", ""), ("LRANGE", "list", " 0 -1"), ("SCARD", "set", "")]
             {
                 let key = format!("{prefix}:{number}");
-                if key.starts_with(self.prefix) && !self.cache.contains_key(&key) {
+                if !self.cache.contains_key(&key) {
                     let reply = self.ask(&format!("{command} {key}{rest}")).await?;
                     self.shared.trace.note(now(), format_args!("the caching client reads {key}: {reply:?}"));
                     if !matches!(reply, Reply::Error(_)) {

@@ -36,7 +36,12 @@ impl Worker {
         }
         let popped = self.try_pop().await;
         shared.trace.note(now(), format_args!("the outage has ended in {popped:?}"));
-        shared.recorder.with(|history| history.registers.outage_pop = popped);
+        if plan.redis.bundle.is_some() {
+            shared.recorder.with(|history| history.registers.writers.relayed_pop = popped);
+            self.push_past_a_silent_origin().await;
+        } else {
+            shared.recorder.with(|history| history.registers.outage_pop = popped);
+        }
     }
 
     /// `None` if a command outside the outage has failed, which proves nothing about pops.
@@ -45,6 +50,8 @@ impl Worker {
         let short = shared.plan.timeout;
         let patience = shared.plan.redis.patience(short) * POP_TIMEOUTS;
         self.ask(&[words(PUSH)], patience).await?;
+        // In a bundle, an origin relays the pop.
+        self.front_end = self.origin().unwrap_or(self.front_end);
 
         let mut connection = self.send(&[], short).await?;
         connection.send(&[words(POP)], |len| len).await.ok()?;

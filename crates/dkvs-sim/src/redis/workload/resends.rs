@@ -126,12 +126,16 @@ impl Worker {
     /// Sends commands on a new connection, to keys that no other client has.
     pub(super) async fn send(&mut self, commands: &[Words], time_max: Duration) -> Option<Connection> {
         let (mut connection, _) = self.connect().await.ok()?;
-        let bundle = self.shared.plan.redis.bundle.as_ref();
-        let db = bundle.and_then(|bundle| BUNDLES.clone().find(|db| *db != bundle.db)).unwrap_or(REDIS_DB);
-        connection.send(&[self.select(db)], |len| len).await.ok()?;
+        connection.send(&[self.select(self.spare_db())], |len| len).await.ok()?;
         timeout(time_max, connection.read()).await.ok()?.ok()?;
         connection.send(commands, |len| len).await.ok()?;
         Some(connection)
+    }
+
+    /// The database of those keys. In a run with a bundle, it is another bundle.
+    pub(super) fn spare_db(&self) -> u8 {
+        let bundle = self.shared.plan.redis.bundle.as_ref();
+        bundle.and_then(|bundle| BUNDLES.clone().find(|db| *db != bundle.db)).unwrap_or(REDIS_DB)
     }
 
     /// The replies, if all come in time and none is an error.

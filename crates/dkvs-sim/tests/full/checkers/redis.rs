@@ -2,6 +2,7 @@
 
 mod bank;
 mod stream;
+mod writers;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_sim::history::redis::Request::{Append, Lock, Pop, Push, Read, Unlock};
