@@ -21,8 +21,8 @@ pub trait Hooks: Send + Sync {
     /// Tells that a command has its reply, although the keys that it has read are unknown.
     fn lose_reads(&self, command: &dyn Tracked);
 
-    /// Publishes the keyspace events of a decided commit. `term_version` is the version with which the writer's term has
-    /// begun, if there is one.
+    /// Publishes the keyspace events of a decided commit. `term_version` is the version with which the writer's term
+    /// has begun, if there is one.
     fn publish_events<'a>(
         &'a self,
         db: u8,

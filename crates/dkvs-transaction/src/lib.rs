@@ -32,6 +32,7 @@ mod long_step;
 mod patience;
 mod purge;
 mod queue;
+mod queued;
 mod relay;
 mod step;
 mod writer;
@@ -61,10 +62,10 @@ use self::hooks::Hooks;
 pub use self::long_step::LongSteps;
 use self::machine::work_queue::WorkQueue;
 use self::machine::workers::Workers;
-pub use self::patience::Wait;
 pub use self::purge::eviction::{BundleLen, BundleSizes};
 use self::queue::Arrivals;
-use self::writer::{Bundles, Mailbox};
+pub use self::writer::wait::Wait;
+use crate::writer::mailbox::{Bundles, Mailbox};
 
 /// The pause before a commit is retried. Some failures return at once, and would cause a busy loop.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);

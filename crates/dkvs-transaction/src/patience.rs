@@ -8,14 +8,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::writer::Mailbox;
-
-/// A connection's handle to its blocking command in a bundle. Dropping it says that the client has gone.
-pub struct Wait {
-    pub(crate) patience: Arc<Patience>,
-    pub(crate) mailbox: Arc<Mailbox>,
-}
-
 /// What a command shares with those who may end its wait.
 pub(crate) struct Patience {
     /// Blocked commands are served in this order.
@@ -37,33 +29,6 @@ pub(crate) enum Level {
     Runs,
     /// The command waits until it finds something.
     Blocks,
-}
-
-impl Wait {
-    /// Completes once the command has found nothing, and waits at the writer.
-    pub async fn until_blocked(&self) {
-        if !self.patience.has_blocked() {
-            self.patience.blocked.notified().await;
-        }
-    }
-
-    /// Makes the command try a last time, and reply.
-    pub fn time_out(&self) {
-        self.lower(Level::Runs);
-    }
-
-    fn lower(&self, level: Level) {
-        // The command holds the other reference until it is answered.
-        if self.patience.lower(level) && Arc::strong_count(&self.patience) > 1 {
-            self.mailbox.note_impatient(self.patience.place);
-        }
-    }
-}
-
-impl Drop for Wait {
-    fn drop(&mut self) {
-        self.lower(Level::Gone);
-    }
 }
 
 impl Patience {
@@ -91,6 +56,12 @@ impl Patience {
 
     pub(crate) fn has_blocked(&self) -> bool {
         self.has_blocked.load(Ordering::Acquire)
+    }
+
+    pub(crate) async fn until_blocked(&self) {
+        if !self.has_blocked() {
+            self.blocked.notified().await;
+        }
     }
 
     pub(crate) fn note_blocked(&self) {

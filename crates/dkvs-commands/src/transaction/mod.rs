@@ -30,8 +30,8 @@
 //!
 //! **The second attempt** has the same working copy and the same random seed, so it asks for the tail again, and now
 //! pops 41. The pop copies the tail and the path to it. The short values `active` and `job:41` change only in the
-//! working copy's map. [`WorkingCopy::finish`] writes the three keys to copies of their leaves, under a new root. Nobody
-//! else can see any of this yet.
+//! working copy's map. [`WorkingCopy::finish`] writes the three keys to copies of their leaves, under a new root.
+//! Nobody else can see any of this yet.
 //!
 //! ```text
 //!   proposed ───> root' ─┬──> leaf A' ──> list' ──┬──> head              shared with version 7

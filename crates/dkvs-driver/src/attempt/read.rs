@@ -1,4 +1,5 @@
-//! Begins an [attempt](super) by taking its snapshot: from a direct read, a reservation, or the client's own last commit.
+//! Begins an [attempt](super) by taking its snapshot: from a direct read, a reservation, or the client's own last
+//! commit.
 
 use dkvs_commands::transaction::StepKind;
 use dkvs_commands::{Command, Reply, Slot};

@@ -1,14 +1,14 @@
 //! The commands that wait for data: the blocking pops such as `BLPOP`, and `XREAD` and `XREADGROUP`.
 //!
-//! In a bundle, a command that finds nothing stays with the bundle's writer, which serves it in the step that brings its
-//! data. The connection only keeps the time, and watches its client:
+//! In a bundle, a command that finds nothing stays with the bundle's writer, which serves it in the step that brings
+//! its data. The connection only keeps the time, and watches its client:
 //!
 //! ```text
 //!   try ──nothing──> wait at the writer ──┬── served ─────────────────> reply
 //!                                         └── timeout ──> last try ───> reply
 //! ```
-//! A plain register has no writer, so there the connection tries again whenever a [queue](crate::keyspace::blocked) wakes
-//! it. A queue counts its key's elements when it is created and after each change, so it misses no write.
+//! A plain register has no writer, so there the connection tries again whenever a [queue](crate::keyspace::blocked)
+//! wakes it. A queue counts its key's elements when it is created and after each change, so it misses no write.
 //!
 //! ```text
 //!   try ──nothing──> join the queues of the keys ──> wait ──woken──> try again ──> reply
@@ -312,8 +312,8 @@ impl Connection {
                 event = &mut event, if !time_left().is_zero() => return Ok(Some(event)),
                 () = sleep(time_left()) => return Ok(None),
                 () = client.invalidations.until_any() => {
-                    // The try that finds data registers the command's keys for tracking again, so no invalidation has to
-                    // wait for the command's reply.
+                    // The try that finds data registers the command's keys for tracking again, so no invalidation has
+                    // to wait for the command's reply.
                     Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
                     Box::pin(self.write()).await?;
                 }

@@ -14,7 +14,8 @@ use crate::commands::spec::Answer;
 use crate::keyspace::atomic::FETCH_VERSION;
 use crate::session::Watch;
 
-/// The limit on the memory of a connection's watched keys. `WATCHED_KEY_LEN` estimates one key's memory beside its name.
+/// The limit on the memory of a connection's watched keys. `WATCHED_KEY_LEN` estimates one key's memory beside its
+/// name.
 const WATCHED_LEN_MAX: usize = 1 << 20;
 const WATCHED_KEY_LEN: usize = 64;
 

@@ -1,4 +1,5 @@
-//! The queues of clients that are blocked on a plain register, in order of arrival. Those of a bundle wait at its writer.
+//! The queues of clients that are blocked on a plain register, in order of arrival. Those of a bundle wait at its
+//! writer.
 //!
 //! A key's queue watches the number of its elements. It wakes only as many clients as there are elements for, so a push
 //! wakes one client of a thousand. Front ends do not know each other's queues: their first clients race.

@@ -1,8 +1,8 @@
 //! The subscribers at all servers, for a script that looks at the reply of its `PUBLISH`.
 //!
 //! A script cannot wait for other servers, because it would hold up its register. So an attempt that publishes on a
-//! channel whose count it lacks is rolled back. The script's own front end asks for the counts outside the register's queue, and
-//! runs the script again. Meanwhile the later commands of its connection wait.
+//! channel whose count it lacks is rolled back. The script's own front end asks for the counts outside the register's
+//! queue, and runs the script again. Meanwhile the later commands of its connection wait.
 //!
 //! A script may publish on other channels in each attempt, as one does that takes their names from a counter. Then the
 //! front end takes a *census*: it fetches all the team's subscriptions.

@@ -27,7 +27,8 @@ use crate::pubsub::Subscriptions;
 pub(crate) struct Decoder {
     subscriptions: Arc<Subscriptions>,
     monitors: Arc<Monitors>,
-    /// The origin's scripts by their hashes. They stay apart from the cache, which `SCRIPT FLUSH` may empty at any time.
+    /// The origin's scripts by their hashes. They stay apart from the cache, which `SCRIPT FLUSH` may empty at any
+    /// time.
     scripts: BTreeMap<String, Arc<Script>>,
 }
 

@@ -1,8 +1,9 @@
 //! `CLIENT TRACKING ON BCAST`: tells clients of each written key with one of their prefixes, whether or not they have
 //! read it.
 //!
-//! Such a client is a *listener*. As in Redis, it hears of all databases, here of all bundles that it may see. The writer of
-//! each bundle sends the names. Whenever some may have been missed, a confirmed listener is told that all keys are stale.
+//! Such a client is a *listener*. As in Redis, it hears of all databases, here of all bundles that it may see. The
+//! writer of each bundle sends the names. Whenever some may have been missed, a confirmed listener is told that all
+//! keys are stale.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,11 +2,12 @@
 //!
 //! A front end has one [table] of the keys that its clients have read. Servers keep nothing. An invalidation takes its
 //! key out of the table, until the client reads it again. A connection with tracking on is a *reader*. The writer of a
-//! bundle tells each such front end of all its writes. Keys outside bundles have no writer, and are called *unfollowed*.
+//! bundle tells each such front end of all its writes. Keys outside bundles have no writer, and are called
+//! *unfollowed*.
 //!
 //! | a key of | enters the table | a write through this front end | a write through another one |
 //! |---|---|---|---|
-//! | a bundle | when its transaction is decided | invalidates it before the write's reply | invalidates it when the writer's notes arrive |
+//! | a bundle | when its transaction is decided | invalidates it before the reply | does so by the writer's notes |
 //! | any other database | with the reply | invalidates it before the write's reply | goes unnoticed, so the key is invalidated after [`UNFOLLOWED_FOR`] in any case |
 //!
 //! A key is also invalidated when it expires, when its bundle gets another writer, and when the table is full and it is
@@ -214,7 +215,8 @@ impl Tracking {
         self.invalidate_key(Scope::Bundle(db), key, None);
     }
 
-    /// Invalidates a key for all clients but its writer, which has said `NOLOOP`. That one still hears of the next change.
+    /// Invalidates a key for all clients but its writer, which has said `NOLOOP`. That one still hears of the next
+    /// change.
     pub(crate) fn follow_own_write(&self, db: u8, write: &KeyUse, writer: &TrackedCommand) {
         let scope = Scope::Bundle(db);
         self.invalidate_key(scope, &write.key, Some(writer));

@@ -28,10 +28,11 @@ pub(crate) use self::seal::Sealed;
 use crate::failure::{Failure, FailureKind};
 use crate::jobs::{Job, Outcome, Risk, Surroundings, Transaction};
 use crate::patience::Level;
-use crate::queue::{Caller, NOT_RUN, QueuedTransaction, StepSize};
+use crate::queued::{Caller, NOT_RUN, QueuedTransaction, StepSize};
 use crate::relay::encode_answer;
 use crate::step::repeat::is_oversized;
-use crate::writer::{Term, Waiters};
+use crate::writer::term::Term;
+use crate::writer::waiters::Waiters;
 
 /// No further transaction joins a batch once this many jobs (commands or scripts) have run, their replies or receipts
 /// have this many bytes, or workers have spent this much time on it.
@@ -142,7 +143,8 @@ impl Rules {
         self.snapshot.is_bundle && self.size == StepSize::Shared
     }
 
-    /// Whether its first transaction, if it exceeds the limits of a batch, runs again as a [long step](crate::long_step).
+    /// Whether its first transaction, if it exceeds the limits of a batch, runs again as a [long
+    /// step](crate::long_step).
     pub(crate) fn may_become_long(&self) -> bool {
         self.size != StepSize::Long
     }
@@ -282,8 +284,10 @@ impl Batch {
         let queued = &candidate.queued;
         let transaction = &queued.transaction;
         let level = queued.level();
-        // The queue drops the withdrawn transactions of a pipeline together.
-        if queued.is_withdrawn() && queued.pipeline.is_none() || matches!(queued.caller, Caller::GivenUp) {
+        // The queue drops the withdrawn transactions of a local pipeline together.
+        let is_dropped_later =
+            queued.pipeline.is_some() && (matches!(queued.caller, Caller::Local(_)) || !queued.is_unheard());
+        if queued.is_withdrawn() && !is_dropped_later {
             return candidate.queued.fail(NOT_RUN);
         }
         if transaction.may_write() {

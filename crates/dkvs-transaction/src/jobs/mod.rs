@@ -1,5 +1,6 @@
 //! A transaction and its *jobs*, such as commands and scripts: what they do to the working copy of their register.
 
+pub(crate) mod absent_keys;
 pub mod calls;
 pub mod streams;
 pub mod watched;
@@ -19,9 +20,9 @@ use self::calls::ScriptCalls;
 use self::streams::{has_news, read_copy};
 use self::watched::{Watched, WatchedKey};
 use crate::failure::Failure;
+use crate::jobs::absent_keys::AbsentKeys;
 use crate::reply_budget::values_len_max;
 use crate::tracked::Tracked;
-use crate::writer::AbsentKeys;
 
 /// The most *chunks*, bounded groups of keys, that one [`Job::Purge`] deletes. More would save syncs, but keep clients
 /// waiting longer.

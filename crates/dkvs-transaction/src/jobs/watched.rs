@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Surroundings;
 use crate::failure::{Failure, FailureKind};
-use crate::writer::Moment;
+use crate::jobs::absent_keys::Moment;
 
 /// In a bundle, this kind of failure closes the connection. A nil would claim that another client has written the key.
 const FORGOTTEN: Failure = Failure::of(

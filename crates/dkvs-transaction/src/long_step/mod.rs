@@ -130,8 +130,8 @@ impl LongSteps {
 }
 
 impl LongStep<'_> {
-    /// Runs and seals a batch of one transaction on the current snapshot. `None` if the snapshot is out of date. The result may
-    /// be committed, so kills are refused from then until the next attempt.
+    /// Runs and seals a batch of one transaction on the current snapshot. `None` if the snapshot is out of date. The
+    /// result may be committed, so kills are refused from then until the next attempt.
     pub(crate) async fn run(
         &self,
         transaction: &mut RegisterTransaction,

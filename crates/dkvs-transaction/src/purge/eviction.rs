@@ -6,8 +6,8 @@
 //! | the bundle alone fits the budget, and stays clear of its own limit | the settings | any key with an expiry |
 //! | all caches of an owner fit its budget | that owner, who is asked in each poll | only keys that expire before the values of its other caches |
 //!
-//! A writer that has made its bundle grow pursues the goals itself, so eviction alternates with the writes. For a bundle
-//! that nobody writes, the front end on duty begins the purges, and so do those of the owners.
+//! A writer that has made its bundle grow pursues the goals itself, so eviction alternates with the writes. For a
+//! bundle that nobody writes, the front end on duty begins the purges, and so do those of the owners.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,8 +14,8 @@
 //! clients' transactions never evicts. Otherwise a reply could show a key as gone, although a full disk then refuses
 //! the commit.
 //!
-//! The purge in the background also checkpoints the log of a bundle that nobody writes, until the log ends. And like any
-//! command, it gives the bundle a writer if that has none.
+//! The purge in the background also checkpoints the log of a bundle that nobody writes, until the log ends. And like
+//! any command, it gives the bundle a writer if that has none.
 //!
 //! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
 //! purging.
@@ -39,7 +39,8 @@ use tokio::time::{Instant, sleep};
 use crate::Transactions;
 
 use crate::jobs::{Done, Job, PURGE_CHUNKS_MAX, PurgeBacklog, Transaction};
-use crate::queue::{Answer, Caller, Queue, QueuedTransaction};
+use crate::queue::Queue;
+use crate::queued::{Answer, Caller, QueuedTransaction};
 
 /// The pause between two passes of the background purge.
 pub(crate) const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);

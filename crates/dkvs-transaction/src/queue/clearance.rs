@@ -3,9 +3,10 @@
 use dkvs_driver::absence::{Absences, Clearance, RETRY_PAUSE};
 use tokio::time::sleep;
 
-use super::{Queue, QueuedTransaction};
+use super::Queue;
 use crate::batch::Batch;
 use crate::failure::Failure;
+use crate::queued::QueuedTransaction;
 
 impl Batch {
     /// Waits until the batch may be committed. Returns `false` if one of its writes must not be.

@@ -8,7 +8,6 @@
 //! only reads left, or found no memory for its writes. A commit that has begun is never cancelled.
 
 mod clearance;
-mod queued;
 mod serve;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -20,11 +19,12 @@ use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-pub(crate) use self::queued::{Answer, Caller, NOT_RUN, QueuedTransaction, StepSize};
+use crate::batch::Batch;
 use crate::failure::Failure;
 use crate::jobs::PURGE_CHUNKS_MAX;
 use crate::long_step::TICK;
-use crate::writer::Writer;
+use crate::queued::{Caller, NOT_RUN, QueuedTransaction, StepSize};
+use crate::writer::state::Writer;
 
 /// The most ticks of the event loop for which a queue gathers transactions between two steps.
 const GATHERING_TICKS_MAX: usize = 8;
@@ -82,6 +82,28 @@ impl<'a> Queue<'a> {
     /// Puts transactions back at the front, in their order.
     pub(crate) fn put_back(&mut self, all: impl DoubleEndedIterator<Item = QueuedTransaction>) {
         all.rev().for_each(|queued| self.waiting.push_front(queued));
+    }
+
+    /// Whether a step would have anything to run or to commit.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.waiting.is_empty() || self.writer.next.is_some() || self.writer.waiters.has_woken()
+    }
+
+    /// Drops the working copy of a batch, and puts its members back. Returns their number.
+    pub(crate) fn undo(&mut self, batch: Batch) -> usize {
+        let count = batch.members.len();
+        if count > 0 {
+            // A command may have blocked because of a pop that is undone now.
+            self.writer.waiters.wake_all();
+        }
+        self.put_back(batch.members.into_iter().map(|member| member.queued));
+        count
+    }
+
+    pub(crate) fn undo_next(&mut self) {
+        if let Some(next) = self.writer.next.take() {
+            self.undo(*next);
+        }
     }
 
     /// Lets the connections send their replies and read, for as long as each tick brings further transactions. Those
@@ -160,7 +182,8 @@ impl PurgeBudget {
 }
 
 impl Contention {
-    /// Notes a step that has led from one version to another. The contention lasts while others write between the steps.
+    /// Notes a step that has led from one version to another. The contention lasts while others write between the
+    /// steps.
     pub(crate) fn note_step(&mut self, before: u64, after: u64, had_conflict: bool) {
         let has_missed_write = self.written.replace(after) != Some(before);
         self.is_contended = had_conflict || self.is_contended && has_missed_write && before != after;

@@ -8,14 +8,16 @@ use dkvs_core::keyspace::RegisterName;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::{Answer, Caller, PurgeBudget, Queue, QueuedTransaction, StepSize};
+use super::{PurgeBudget, Queue};
 use crate::failure::Failure;
 use crate::jobs::watched::Watched;
 use crate::jobs::{Done, Job, Outcome, Results, Transaction};
-use crate::patience::{Level, Patience, Wait};
+use crate::patience::{Level, Patience};
+use crate::queued::{Answer, Caller, QueuedTransaction, StepSize};
 use crate::reply_budget::Charged;
 use crate::step::repeat::{Next, WaitFor};
 use crate::tracked::Tracked;
+use crate::writer::wait::Wait;
 use crate::{RETRY_PAUSE, Transactions};
 
 /// The pause between the reads of a key that has just expired, while a full disk refuses its deletion.
@@ -55,8 +57,9 @@ impl Transactions {
         only_result(self.enqueue(name, transaction, pipeline, None))
     }
 
-    /// Like [`run_job`](Self::run_job), for a pop or a read of streams in the bundle `db`. If it finds nothing, it waits
-    /// at the writer, which serves it in the step that brings its data. `since` gives its place among those that wait.
+    /// Like [`run_job`](Self::run_job), for a pop or a read of streams in the bundle `db`. If it finds nothing, it
+    /// waits at the writer, which serves it in the step that brings its data. `since` gives its place among those that
+    /// wait.
     pub fn run_blocking(
         self: &Arc<Self>,
         db: u8,

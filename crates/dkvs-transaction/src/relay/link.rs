@@ -13,7 +13,7 @@ use dkvs_metrics::{Budget, Permit};
 use dkvs_proto::message::relay::{Chunk, LinkCall, RelayAnswer};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::frames::{Relayed, ToOrigin, ToWriter, decode_transaction, encode_answer};
 use super::origin::CALLS_MAX;
@@ -24,7 +24,7 @@ use crate::failure::Failure;
 use crate::hooks::ProcedureDecoder;
 use crate::jobs::{Results, Transaction};
 use crate::patience::Patience;
-use crate::queue::{Caller, QueuedTransaction};
+use crate::queued::{Caller, QueuedTransaction};
 use crate::reply_budget;
 use crate::writer::TICK;
 
@@ -177,8 +177,10 @@ impl Link {
     /// Whether its origin has left commands or listeners behind.
     pub(super) fn is_deserted(&self) -> bool {
         let state = self.state.lock();
-        let is_expecting =
-            state.listens_at.is_some() || !state.unanswered.is_empty() || state.pipe.unsent_len() > 0;
+        let is_expecting = state.listens_at.is_some()
+            || !state.unanswered.is_empty()
+            || !state.unacknowledged.is_empty()
+            || state.pipe.unsent_len() > 0;
         is_expecting && state.is_silent_for(SILENCE_MAX)
             || state.pipe.unsent_len() > OVERDUE_LEN_MAX && state.is_silent_for(SILENCE_MAX / 4)
     }
@@ -303,8 +305,9 @@ impl State {
 }
 
 impl HeldCall {
-    /// Waits until the link has something to say, a tick has passed, or the origin needs the call's place.
-    pub(super) async fn answer(self) -> RelayAnswer {
+    /// Waits until the link has something to say, the origin needs the call's place, or the term is `confirmed` in one
+    /// of the next ticks.
+    pub(super) async fn answer(self, confirmed: Arc<Notify>) -> RelayAnswer {
         let link = &self.link;
         let is_due = || {
             let state = link.state.lock();
@@ -321,7 +324,15 @@ impl HeldCall {
                 has_changed.await;
             }
         };
-        let _ = timeout(TICK, until_due).await;
+        let until_heartbeat = async {
+            sleep(TICK / 2).await;
+            confirmed.notified().await;
+        };
+        tokio::select! {
+            biased;
+            () = until_due => {}
+            () = until_heartbeat => {}
+        }
         let chunk = link.state.lock().pipe.take_chunk();
         if chunk.bytes.is_empty() && link.has_ended() { RelayAnswer::Ended } else { RelayAnswer::Open(chunk) }
     }

@@ -1,7 +1,8 @@
 //! The origin's end of a link. It sends the transactions of its queue, and hands out the answers.
 //!
 //! The writer can only answer calls. So the origin keeps one under way while it expects anything, and the writer holds
-//! that call until it has something to say, or a tick has passed. Such an empty answer is the writer's heartbeat.
+//! that call until it has something to say, or the owners have confirmed its term. Such an empty answer is the
+//! writer's heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
@@ -27,7 +28,8 @@ use crate::batch::JOBS_MAX;
 use crate::failure::Failure;
 use crate::hooks::Notes;
 use crate::patience::{Level, Place};
-use crate::queue::{Queue, QueuedTransaction};
+use crate::queue::Queue;
+use crate::queued::QueuedTransaction;
 
 /// The most groups of transactions that wait for their answers. Transactions that arrive meanwhile share the next call.
 const GROUPS_MAX: usize = 2;
@@ -86,6 +88,10 @@ struct Origin<'a, 'q> {
     scripts_len: usize,
     /// Whether the last chunk was full, so that more are likely to wait.
     expects_more: bool,
+    /// How much of the writer's stream the calls have acknowledged, and how much more may wait for the next call. The
+    /// writer keeps those answers, and counts their memory.
+    acknowledged_len: u64,
+    unacknowledged_len_max: u64,
     has_heard: bool,
     is_leaving: bool,
     active_at: Instant,
@@ -122,6 +128,8 @@ impl Transactions {
             scripts: BTreeSet::new(),
             scripts_len: 0,
             expects_more: false,
+            acknowledged_len: 0,
+            unacknowledged_len_max: 0,
             has_heard: false,
             is_leaving: false,
             active_at: Instant::now(),
@@ -304,8 +312,9 @@ impl Origin<'_, '_> {
     /// Sends what the stream has, and keeps a call under way while the writer may have something to say.
     fn call(&mut self) {
         let is_listening = self.is_listening();
-        let calls_min =
-            if self.expects_more { CALLS_MAX } else { usize::from(is_listening || !self.has_no_pending()) };
+        let must_acknowledge = self.pipe.popped_len() - self.acknowledged_len > self.unacknowledged_len_max;
+        let needs_call = is_listening || !self.has_no_pending() || must_acknowledge;
+        let calls_min = if self.expects_more { CALLS_MAX } else { usize::from(needs_call) };
         while self.calls.len() < calls_min || self.calls.len() < CALLS_MAX && self.pipe.unsent_len() > 0 {
             let call = LinkCall {
                 session: self.session.id.unwrap_or_default(),
@@ -314,6 +323,8 @@ impl Origin<'_, '_> {
                 received: self.pipe.popped_len(),
                 is_listening,
             };
+            self.acknowledged_len = call.received;
+            self.unacknowledged_len_max = CHUNK_LEN_MAX as u64;
             self.calls.push(self.transactions.call(&self.route, Some(call)).boxed());
         }
     }
@@ -375,6 +386,7 @@ impl Origin<'_, '_> {
 
     /// Returns whether the origin should give up its session, long before the writer does.
     fn tick(&mut self) -> bool {
+        self.unacknowledged_len_max = 0;
         for (number, queued) in &self.running {
             if queued.patience.is_none() && queued.is_unheard() {
                 self.pipe.push(&ToWriter::Lower(*number, Level::Gone));

@@ -11,7 +11,8 @@ use super::sessions::find_receipt;
 use crate::Transactions;
 use crate::failure::{Failure, FailureKind};
 use crate::jobs::Risk;
-use crate::queue::{Queue, QueuedTransaction};
+use crate::queue::Queue;
+use crate::queued::QueuedTransaction;
 use crate::step::undecided::Undecided;
 
 const NO_RECEIPTS: Failure = Failure::of(
@@ -33,7 +34,7 @@ impl OwnSession {
     /// receipts, and leaves the others to be run.
     pub(crate) fn settle(&mut self, queue: &mut Queue<'_>, sessions: &Sessions, transactions: &Transactions) {
         queue.gather_relayed();
-        let Some(receipts) = self.id.and_then(|id| sessions.receipts_of(id)) else {
+        let Some(receipts) = self.id.and_then(|id| sessions.close(id)) else {
             return self.abandon(queue);
         };
         for mut queued in std::mem::take(&mut queue.waiting) {
@@ -82,7 +83,8 @@ impl Queue<'_> {
         self.waiting.iter().any(|queued| queued.relayed_as.is_some()) || !self.writer.waiters.is_empty()
     }
 
-    /// Moves the blocked commands to the queue, and the relayed transactions to its front, in the order of their numbers.
+    /// Moves the blocked commands to the queue, and the relayed transactions to its front, in the order of their
+    /// numbers.
     pub(super) fn gather_relayed(&mut self) {
         let blocked = self.writer.waiters.take_all();
         self.put_back(blocked);

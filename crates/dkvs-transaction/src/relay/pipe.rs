@@ -1,7 +1,7 @@
 //! One end of a link. It cuts the outgoing frames into chunks that fit a message, and joins the incoming chunks again.
 //!
-//! A frame is its length as a big-endian `u64`, and then its encoding. So a value of any size passes, and delays only the
-//! frames behind it.
+//! A frame is its length as a big-endian `u64`, and then its encoding. So a value of any size passes, and delays only
+//! the frames behind it.
 
 use std::collections::BTreeMap;
 

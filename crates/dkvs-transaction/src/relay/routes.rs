@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dkvs_commands::transaction::WriterHeader;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_proto::message::relay::{Chunk, LinkCall, RelayAnswer, RelayCall};
+use dkvs_proto::message::relay::{LinkCall, RelayAnswer, RelayCall};
 use futures::future::{BoxFuture, ready};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -44,8 +44,8 @@ impl Transactions {
         self.mailbox(db).sessions.lock().as_ref().is_some_and(|sessions| !sessions.has_ended())
     }
 
-    /// Answers a call of an origin, or passes it on to the writer. Calls take effect in the order in which this function
-    /// gets them.
+    /// Answers a call of an origin, or passes it on to the writer. Calls take effect in the order in which this
+    /// function gets them.
     pub fn answer_relay(
         self: &Arc<Self>,
         mut call: RelayCall,
@@ -59,10 +59,8 @@ impl Transactions {
         let sessions = mailbox.and_then(|mailbox| mailbox.sessions.lock().clone());
         match (sessions.filter(|sessions| sessions.term == call.term), call.link) {
             (Some(sessions), Some(call)) => sessions.answer(call, self, decoder),
-            (Some(sessions), None) if !sessions.has_ended() => {
-                ready(RelayAnswer::Open(Chunk::default())).boxed()
-            }
-            _ => ready(RelayAnswer::Ended).boxed(),
+            (Some(sessions), None) => sessions.answer_probe().boxed(),
+            (None, _) => ready(RelayAnswer::Ended).boxed(),
         }
     }
 

@@ -1,23 +1,24 @@
 //! The sessions of all origins in one term, with their links and their receipts.
 //!
-//! A session keeps each answer in memory until its origin has acknowledged it. A commit in which the session has written
-//! stores the answers that are receipts, as the session's page.
+//! A session keeps each answer in memory until its origin has acknowledged it. A commit in which the session has
+//! written stores the answers that are receipts, as the session's page.
 //!
-//! A session's page is removed after ten silent minutes. The same commit raises the header's `forgotten_before` above the
-//! session's `since`. So a session without a page is either refused, or has never written.
+//! A session's page is removed after ten silent minutes. The same commit raises the header's `forgotten_before` above
+//! the session's `since`. So a session without a page is either refused, or has never written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{KeyUse, Note, Receipt, StoredSession, WorkingCopy, WriterHeader};
-use dkvs_proto::message::relay::{LinkCall, RelayAnswer, SessionId};
+use dkvs_proto::message::relay::{Chunk, LinkCall, RelayAnswer, SessionId};
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -25,8 +26,9 @@ use super::Link;
 use crate::Transactions;
 use crate::batch::Member;
 use crate::hooks::NewDecoder;
-use crate::queue::Caller;
-use crate::writer::{Mailbox, TICK};
+use crate::queued::Caller;
+use crate::writer::TICK;
+use crate::writer::mailbox::Mailbox;
 
 /// A session is forgotten after this much silence.
 pub(super) const SESSION_SILENCE_MAX: Duration = Duration::from_secs(600);
@@ -46,6 +48,10 @@ pub(crate) struct Sessions {
     state: Mutex<State>,
     /// The commands of this front end's own clients in the present period.
     local_load: AtomicU64,
+    /// Wakes the heartbeats.
+    confirmed: Arc<Notify>,
+    /// Whether a probe waits for a barrier.
+    is_probed: AtomicBool,
     ended: CancellationToken,
 }
 
@@ -106,6 +112,8 @@ impl Sessions {
             mailbox,
             state: Mutex::new(State { header, all, unopened: Vec::new(), period_start: Instant::now() }),
             local_load: AtomicU64::new(0),
+            confirmed: Arc::default(),
+            is_probed: false.into(),
             ended: CancellationToken::new(),
         })
     }
@@ -129,6 +137,28 @@ impl Sessions {
         self.ended.cancelled().await;
     }
 
+    /// Lets the heartbeats go, because the owners have just shown that the term lasts. So a writer that is deposed, cut
+    /// off or stuck falls silent.
+    pub(crate) fn confirm(&self) {
+        self.confirmed.notify_waiters();
+    }
+
+    /// Answers a probe after the next confirmation.
+    pub(super) async fn answer_probe(self: Arc<Self>) -> RelayAnswer {
+        let confirmed = self.confirmed.notified();
+        self.is_probed.store(true, Ordering::Relaxed);
+        self.mailbox.wake();
+        match self.ended.run_until_cancelled(confirmed).await {
+            Some(()) => RelayAnswer::Open(Chunk::default()),
+            None => RelayAnswer::Ended,
+        }
+    }
+
+    /// Whether a probe has arrived since the last call.
+    pub(crate) fn take_probes(&self) -> bool {
+        self.is_probed.swap(false, Ordering::Relaxed)
+    }
+
     /// Passes a call to its link, which may be a new one.
     pub(super) fn answer(
         &self,
@@ -137,7 +167,7 @@ impl Sessions {
         decoder: NewDecoder<'_>,
     ) -> BoxFuture<'static, RelayAnswer> {
         match self.link_for(&call, transactions, decoder) {
-            Ok(link) => link.accept(call, self.db, transactions).answer().boxed(),
+            Ok(link) => link.accept(call, self.db, transactions).answer(self.confirmed.clone()).boxed(),
             Err(refusal) => ready(refusal).boxed(),
         }
     }
@@ -183,11 +213,15 @@ impl Sessions {
         unopened.iter().for_each(|link| link.open(self.db, transactions));
     }
 
-    /// The kept answers of a session. `None` if it is forgotten.
-    pub(super) fn receipts_of(&self, id: SessionId) -> Option<BTreeMap<u64, KeptAnswer>> {
-        let state = self.state.lock();
-        let answers = state.all.get(&id).map(|attendance| attendance.session.answers.lock().clone());
-        (!state.is_forgotten(id)).then(|| answers.unwrap_or_default())
+    pub(super) fn close(&self, id: SessionId) -> Option<BTreeMap<u64, KeptAnswer>> {
+        let mut state = self.state.lock();
+        if state.is_forgotten(id) {
+            return None;
+        }
+        let Some(attendance) = state.all.get_mut(&id) else { return Some(BTreeMap::new()) };
+        // The next purge removes its page. No header need refuse it, as it never calls again.
+        attendance.is_forgotten = true;
+        Some(attendance.session.answers.lock().clone())
     }
 
     /// Adds to a commit the pages of the sessions whose `members` have written. A purge also removes those of silent
@@ -317,11 +351,12 @@ impl State {
     fn begin_forgetting(&mut self) -> Vec<SessionId> {
         let mut ids = Vec::new();
         for (id, attendance) in &mut self.all {
-            attendance.is_forgotten |=
-                attendance.is_stored && attendance.heard_at.elapsed() > SESSION_SILENCE_MAX;
-            if attendance.is_forgotten {
+            if attendance.is_stored && attendance.heard_at.elapsed() > SESSION_SILENCE_MAX {
+                attendance.is_forgotten = true;
                 attendance.link.take().inspect(|link| link.end());
                 self.header.forgotten_before = self.header.forgotten_before.max(id.since.saturating_add(1));
+            }
+            if attendance.is_forgotten {
                 ids.push(*id);
             }
         }

@@ -19,8 +19,10 @@ use super::undecided::{Sent, await_outcome};
 use crate::Transactions;
 use crate::batch::{Batch, Member, Sealed};
 use crate::hooks::Notes;
-use crate::queue::{Caller, Queue, StepSize};
-use crate::writer::{Term, Tip};
+use crate::queue::Queue;
+use crate::queued::{Caller, StepSize};
+use crate::writer::state::Tip;
+use crate::writer::term::Term;
 
 impl Step<'_> {
     /// Stores the result of an attempt, if the snapshot is still current.
@@ -75,7 +77,14 @@ impl Step<'_> {
             self.transaction.abandon().await;
             return Ok(Some(batch.rules.snapshot.version));
         }
-        self.transaction.end(sealed.slot.clone(), std::mem::take(&mut sealed.changes)).await
+        let sent = self.transaction.end(sealed.slot.clone(), std::mem::take(&mut sealed.changes)).await;
+        // The refusal of a full disk also shows that the owners answer.
+        if let Some(term) =
+            batch.rules.term.as_ref().filter(|_| matches!(sent, Ok(Some(_))) || is_for_full_disk(&sent))
+        {
+            term.sessions.confirm();
+        }
+        sent
     }
 
     /// Ends an attempt that has not landed at once.

@@ -1,7 +1,7 @@
 //! Makes the attempts at the first transactions of a queue: it takes a snapshot, runs a batch, and commits the result.
 //!
-//! The [writer](crate::writer) of a bundle takes its own last commit as the snapshot. Any other step reads one, and runs
-//! only the transactions that have arrived before that read.
+//! The [writer](crate::writer) of a bundle takes its own last commit as the snapshot. Any other step reads one, and
+//! runs only the transactions that have arrived before that read.
 //!
 //! The attempts at one step share a [`RegisterTransaction`], with its timeout, its fetched pages, and its reservation,
 //! during which the proposer holds back other changes. The step ends when the [table](crate::step::repeat) decides
@@ -20,14 +20,14 @@ pub(crate) mod repeat;
 mod run;
 pub(crate) mod undecided;
 
-use std::future::ready;
+use std::future::{pending, ready};
 
 use dkvs_commands::Reply;
 use dkvs_commands::transaction::{StepKind, read_header};
 use dkvs_core::keyspace::RegisterName;
 use dkvs_driver::attempt::RegisterTransaction;
 use dkvs_driver::register::RegisterSnapshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use self::repeat::{Circumstances, Ended, Next, next};
 use crate::backpressure::{FETCH_SHORT, LongPermit};
@@ -36,7 +36,9 @@ use crate::failure::Failure;
 use crate::jobs::Job;
 use crate::long_step::LongStep;
 use crate::long_step::kill_switch::KillSwitch;
-use crate::queue::{Queue, StepSize};
+use crate::queue::Queue;
+use crate::queued::StepSize;
+use crate::writer::TICK;
 use crate::{Transactions, procedure_limits, reply_budget};
 
 struct Step<'a> {
@@ -59,9 +61,25 @@ impl Transactions {
     pub(crate) async fn run_step(&self, queue: &mut Queue<'_>) -> Next {
         let first = queue.waiting.front().filter(|first| first.size == StepSize::Long);
         let switch = first.map(|first| self.long_steps.list(queue.name.db, &first.transaction));
-        let next = match Step::begin(self, queue, switch.as_deref()).await {
-            Ok(step) => step.make_attempts(queue).await,
-            Err(refusal) => refusal,
+        let sessions = first.and(queue.writer.term.as_ref()).map(|term| term.sessions.clone());
+        let step = async {
+            match Step::begin(self, queue, switch.as_deref()).await {
+                Ok(step) => step.make_attempts(queue).await,
+                Err(refusal) => refusal,
+            }
+        };
+        // A long step has limits of its own, and the origins wait for it.
+        let heartbeats = async {
+            let Some(sessions) = sessions else { return pending().await };
+            loop {
+                sessions.confirm();
+                sleep(TICK).await;
+            }
+        };
+        let next = tokio::select! {
+            biased;
+            next = step => next,
+            never = heartbeats => never,
         };
         match switch.map(|switch| switch.refuse_kills()) {
             // A script that is killed while it waits must not run again. One that was relayed may have left the queue.

@@ -15,7 +15,8 @@ use super::repeat::Ended;
 use crate::Transactions;
 use crate::batch::{Batch, INLINE_LEN_MAX, JOBS_MAX, Sealed, Stop, Thread};
 use crate::failure::{Failure, FailureKind};
-use crate::queue::{Queue, StepSize};
+use crate::queue::Queue;
+use crate::queued::StepSize;
 
 /// A transaction that needs more bytes of pages becomes a long step, which need not keep them all.
 const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;

@@ -17,7 +17,8 @@ use crate::RETRY_PAUSE;
 use crate::batch::Batch;
 use crate::failure::{Failure, FailureKind};
 use crate::jobs::Risk;
-use crate::queue::{Caller, Queue, QueuedTransaction};
+use crate::queue::Queue;
+use crate::queued::{Caller, QueuedTransaction};
 
 const BEHIND_UNDECIDED: Failure = Failure::of(
     FailureKind::Unavailable,
@@ -41,8 +42,8 @@ pub(crate) struct Undecided {
     pub(crate) write_wait_max: Duration,
 }
 
-/// Resends the commit of `batch` while its outcome is unknown. Returns `None` once nobody waits for it. The members that
-/// wait no longer get their errors, and stay in the batch without a caller.
+/// Resends the commit of `batch` while its outcome is unknown. Returns `None` once nobody waits for it. The members
+/// that wait no longer get their errors, and stay in the batch without a caller.
 pub(super) async fn await_outcome(
     transaction: &mut RegisterTransaction,
     mut sent: Sent,

@@ -1,7 +1,7 @@
 //! Finds the writer of a bundle, or claims that role.
 //!
-//! A change of the writer costs a fold of the log, and all that clients have cached. So a front end claims only after the
-//! writer was silent on all [routes](crate::relay), or has said that its term is over.
+//! A change of the writer costs a fold of the log, and all that clients have cached. So a front end claims only after
+//! the writer was silent on all [routes](crate::relay), or has said that its term is over.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -16,10 +16,12 @@ use dkvs_driver::Error;
 use dkvs_driver::attempt::RegisterTransaction;
 use tokio::time::{Instant, sleep};
 
-use super::{AbsentKeys, Term, Tip};
 use crate::failure::{Failure, FailureKind};
+use crate::jobs::absent_keys::AbsentKeys;
 use crate::queue::Queue;
 use crate::relay::{Exit, OwnSession, Route, Sessions};
+use crate::writer::state::Tip;
+use crate::writer::term::Term;
 use crate::{RETRY_PAUSE, Transactions};
 
 /// How long a front end goes without a term after it could not claim one.

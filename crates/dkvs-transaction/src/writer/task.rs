@@ -12,15 +12,13 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
+use super::TICK;
 use crate::Transactions;
 use crate::jobs::{Done, Job, Transaction};
 use crate::purge::BACKGROUND_PAUSE;
-use crate::queue::{Caller, Queue, QueuedTransaction};
+use crate::queue::Queue;
+use crate::queued::{Caller, QueuedTransaction};
 use crate::relay::OwnSession;
-
-/// The period of a bundle's task. An idle writer notices within this time that it was replaced, or that keys have
-/// expired.
-pub(crate) const TICK: Duration = Duration::from_millis(200);
 
 /// How long a front end that stops waits for the claims of its successors.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
@@ -121,6 +119,9 @@ impl Transactions {
             queue.writer.waiters.wake_passed_over();
         }
         self.take_impatient(queue);
+        if queue.writer.term.as_ref().is_some_and(|term| term.sessions.take_probes()) {
+            queue.push_barrier();
+        }
     }
 
     /// A blocked command whose client has timed out tries a last time, behind the writes that have arrived by then.
@@ -134,12 +135,11 @@ impl Transactions {
         queue.waiting.extend(queue.writer.waiters.take_ended());
         queue.writer.waiters.wake_passed_over();
         let has_origins = queue.writer.term.as_ref().is_some_and(|term| term.sessions.tick());
-        if !queue.has_work() && !queue.writer.is_lost && (has_origins || self.has_listeners(queue)) {
-            // The barrier of this empty transaction tells whether the bundle has changed unseen.
-            queue.waiting.push_back(QueuedTransaction::new(Transaction::of(Vec::new()), Caller::Nobody));
+        let checkpoints = chores.checkpointed_at.elapsed() >= BACKGROUND_PAUSE;
+        if has_origins || self.has_listeners(queue) || checkpoints && queue.writer.term.is_some() {
+            queue.push_barrier();
         }
         let Some(tip) = queue.writer.tip.as_ref().filter(|_| queue.writer.term.is_some()) else { return };
-        let checkpoints = chores.checkpointed_at.elapsed() >= BACKGROUND_PAUSE;
         let is_due = checkpoints || tip.expiring_count != Some(0);
         if is_due && !self.is_stopping() && chores.purge.as_ref().is_none_or(JoinHandle::is_finished) {
             if checkpoints {
@@ -154,5 +154,16 @@ impl Transactions {
             self.resign(queue).await;
         }
         queue.writer.term.is_none() && !self.has_listeners(queue)
+    }
+}
+
+impl Queue<'_> {
+    /// Adds an empty transaction, unless a step will run anyway. Its barrier tells whether the bundle has changed
+    /// unseen.
+    fn push_barrier(&mut self) {
+        let has_only_purges = self.waiting.iter().all(|queued| queued.transaction.is_purge());
+        if has_only_purges && self.writer.next.is_none() && !self.writer.is_lost {
+            self.waiting.push_back(QueuedTransaction::new(Transaction::of(Vec::new()), Caller::Nobody));
+        }
     }
 }

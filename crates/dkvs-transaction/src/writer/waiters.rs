@@ -14,7 +14,7 @@ use dkvs_driver::absence::{Absences, Clearance};
 
 use crate::jobs::{Job, Transaction};
 use crate::patience::{Level, Place};
-use crate::queue::{Caller, NOT_RUN, QueuedTransaction, StepSize};
+use crate::queued::{Caller, NOT_RUN, QueuedTransaction, StepSize};
 
 #[derive(Default)]
 pub(crate) struct Waiters {

@@ -146,7 +146,8 @@ impl WorkingCopy<'_> {
         chunks_of(DEBT_FACTOR * count, DEBT_FACTOR * len, self.tree.page_limits()).saturating_sub(1)
     }
 
-    /// Counts the keys that have an expiry. Unless the number is [known](Self::expiring_count), that reads the whole log.
+    /// Counts the keys that have an expiry. Unless the number is [known](Self::expiring_count), that reads the whole
+    /// log.
     ///
     /// # Errors
     /// If the directory is malformed.

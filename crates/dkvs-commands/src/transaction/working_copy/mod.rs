@@ -13,6 +13,7 @@
 //! - Each write gives its key a new *revision*, the random number that `WATCH` compares, and nothing else does.
 
 mod draft;
+mod finish;
 mod lookup;
 
 mod checkpoint;
@@ -43,7 +44,6 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 use dkvs_core::register::state::Reading;
-use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor};
 use rustc_hash::FxHashMap;
 
@@ -56,9 +56,7 @@ pub use self::journal::{KeyUse, Note};
 pub use self::limits::ProcedureLimits;
 use super::attempt_pages::AttemptPages;
 use super::bundle_prefetch::BundlePrefetch;
-use super::miss::Miss;
-use super::tree_transaction::{Changes, SuspendedTree, TreeTransaction};
-use crate::collections::bundle::bundle_value;
+use super::tree_transaction::{SuspendedTree, TreeTransaction};
 use crate::collections::bundle::entry::KeyRecord;
 use crate::collections::bundle::log::Log;
 use crate::collections::bundle::writer::WriterPages;
@@ -332,30 +330,6 @@ impl<'a> WorkingCopy<'a> {
         self.tree.is_over_budget_after_miss()
     }
 
-    /// Ends the attempt, and returns the register's new value. The inner error is a limit that the changes exceed
-    /// together.
-    ///
-    /// # Errors
-    /// If the attempt has missed a page.
-    pub fn finish(mut self) -> Result<Result<(Slot, Changes), CommandError>, Miss> {
-        if let Some(upload_effect) = self.tree.source().upload_effect() {
-            upload_effect.set(self.effect().unwrap_or(Effect::Removal));
-        }
-        let head = self.write_changes();
-        if self.has_missed() {
-            return Err(self.take_miss());
-        }
-        Ok(head.and_then(|head| self.into_changes(head)))
-    }
-
-    /// Ends an attempt that only reads. Nothing commits the deletion of the expired keys that it has met.
-    ///
-    /// # Errors
-    /// If the attempt has missed a page.
-    pub fn discard(mut self) -> Result<(), Miss> {
-        if self.has_missed() { Err(self.take_miss()) } else { Ok(()) }
-    }
-
     /// Like [`run`](Self::run), but returns an error reply as `Err`.
     pub(super) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
         self.has_run_xadd |= matches!(command, Command::Collection(it) if it.adds_entry());
@@ -482,36 +456,5 @@ impl<'a> WorkingCopy<'a> {
         let keys = keys.chain(self.undo.keys.iter().map(|(_, key)| key));
         let collections = keys.filter_map(|key| Descriptor::root_of(key.value()));
         self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))))
-    }
-
-    /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys
-    /// too.
-    fn take_miss(&mut self) -> Miss {
-        let snapshot = self.snapshot.clone();
-        if self.is_bundle {
-            std::mem::take(&mut self.prefetch).into_miss(snapshot, self.tree.take_missing())
-        } else {
-            self.tree.take_miss(snapshot)
-        }
-    }
-
-    fn into_changes(self, head: Option<Child>) -> Result<(Slot, Changes), CommandError> {
-        if !self.totals.is_changed {
-            return Ok((Slot::new(self.snapshot, self.clock.now), Changes::default()));
-        }
-        let value = if self.is_bundle {
-            let Totals { key_count, len, event_flags, is_sealed, .. } = self.totals;
-            let describe = |root| Descriptor::for_bundle(root, key_count).with_event_bits(event_flags.bits());
-            let descriptor = match head {
-                Some(head) => Some(Descriptor { flat_len: len, ..describe(head) }),
-                None => self.contents.root.map(describe),
-            };
-            descriptor
-                .map(|descriptor| bundle_value(if is_sealed { descriptor.sealed() } else { descriptor }))
-        } else {
-            self.contents.touched[&ONLY_KEY].value().cloned()
-        };
-        let changes = self.tree.into_changes(self.snapshot.as_ref(), value.clone())?;
-        Ok((Slot { is_changed: true, ..Slot::new(value, self.clock.now) }, changes))
     }
 }

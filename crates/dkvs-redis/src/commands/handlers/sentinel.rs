@@ -2,8 +2,9 @@
 //!
 //! Such a client has a list of sentinels, asks the first that answers for the master, and asks again when its
 //! connection breaks. Each front end is a sentinel. It names the writer of database 0 as the master, which saves the
-//! client a hop, or else itself: every server accepts writes. A front end that [drains](crate::peers::drain), that is, sends its clients to other servers,
-//! never runs these handlers: it closes the connection, so that the client tries the next sentinel.
+//! client a hop, or else itself: every server accepts writes. A front end that [drains](crate::peers::drain), that is,
+//! sends its clients to other servers, never runs these handlers: it closes the connection, so that the client tries
+//! the next sentinel.
 
 use bytes::Bytes;
 use dkvs_resp::Reply;

@@ -1,9 +1,9 @@
 //! Notifies clients of a commit on a bundle: publishes its keyspace events, and updates the *tracked* keys, which
 //! clients cache. A batch records both as *notes* while it runs.
 //!
-//! The bundle's writer publishes the events once the commit is decided, so they describe durable changes, in their order.
-//! If it never learns the outcome, their subscribers are disconnected. Each front end has its own table of tracked keys,
-//! and the writer sends it the notes.
+//! The bundle's writer publishes the events once the commit is decided, so they describe durable changes, in their
+//! order. If it never learns the outcome, their subscribers are disconnected. Each front end has its own table of
+//! tracked keys, and the writer sends it the notes.
 //!
 //! A batch whose events exceed its memory runs again as a long step, which has more. Events beyond that become a
 //! [`Gap`], which disconnects their subscribers.

@@ -1,8 +1,8 @@
 //! Keeps up to date the *counts* that clients wait for on a plain register, such as the length of a list.
 //!
 //! In a watch, the owners of a register rerun a single command after each change. That is enough for a pop. But the
-//! readers of a stream each need a different command. So they share one watch of the register's state, and the front end
-//! runs their commands on that, with its cached pages.
+//! readers of a stream each need a different command. So they share one watch of the register's state, and the front
+//! end runs their commands on that, with its cached pages.
 
 use std::future::ready;
 use std::time::Duration;

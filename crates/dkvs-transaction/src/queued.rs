@@ -106,8 +106,8 @@ impl QueuedTransaction {
         self.patience.as_ref().is_some_and(|patience| patience.has_blocked())
     }
 
-    /// Whether it may be committed or relayed after an [absence](dkvs_driver::absence). The connection of a command that
-    /// has blocked checks its client by itself, before it delivers anything.
+    /// Whether it may be committed or relayed after an [absence](dkvs_driver::absence). The connection of a command
+    /// that has blocked checks its client by itself, before it delivers anything.
     pub(crate) fn clearance(&self, absences: &Absences) -> Clearance {
         match self.arrived {
             Some(arrived) if self.transaction.may_write() && !self.has_blocked() => {

@@ -1,8 +1,8 @@
 //! The absent keys that clients watch. An absent key has no revision, so only the writer can tell that it was created
 //! and deleted again.
 //!
-//! The writer numbers its transactions, and remembers for each such key the last one that has written it. Clients do not
-//! say when a watch ends, so the oldest keys are forgotten. So are all, in a new term.
+//! The writer numbers its transactions, and remembers for each such key the last one that has written it. Clients do
+//! not say when a watch ends, so the oldest keys are forgotten. So are all, in a new term.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ impl AbsentKeys {
         Self { term, decided, own: Writes::default(), inherited: Writes::default() }
     }
 
-    pub(super) fn successor(&self) -> Self {
+    pub(crate) fn successor(&self) -> Self {
         Self {
             term: self.term,
             decided: self.decided.clone(),
@@ -126,7 +126,7 @@ impl AbsentKeys {
         }
     }
 
-    pub(super) fn forget_all(&self) {
+    pub(crate) fn forget_all(&self) {
         let decided = &mut *self.decided.lock();
         decided.unseen_until = decided.now;
         decided.now += 1;
