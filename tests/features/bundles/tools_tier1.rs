@@ -24,7 +24,8 @@ async fn database_0_is_a_bundle_which_tools_show_under_that_number() {
     replies("SELECT 32", "out of range").await;
 
     for (command, expected) in [
-        ("status", "BUNDLE KEYS BYTES FULL WRITER OWNERS 0 2 "),
+        ("status", "BUNDLE KEYS BYTES FULL WRITER 0 2 "),
+        ("status", "0% 127.0.0.1:"),
         ("largest", "0% 0 bundle (all keys)"),
         ("explain --db 0 a", " bundle, "),
     ] {

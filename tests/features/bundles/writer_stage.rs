@@ -89,7 +89,13 @@ impl Scene<'_> {
     }
 
     pub(super) async fn header(&self) -> WriterHeader {
-        self.client.driver().bundle(BUNDLE).open().await.unwrap().writer().await.unwrap().unwrap()
+        let bundle = self.client.driver().bundle(BUNDLE);
+        // The first read may go to a server that is cut off.
+        let opened = match bundle.open().await {
+            Ok(opened) => Ok(opened),
+            Err(_) => bundle.open().await,
+        };
+        opened.unwrap().writer().await.unwrap().unwrap()
     }
 
     /// The seat that the header names.

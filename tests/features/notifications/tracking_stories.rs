@@ -56,7 +56,7 @@ fn a_key_of_a_bundle_stays_cached_until_it_changes_through_any_front_end() {
         }
         talk(&mut reader, "GET a").await;
         writer.ask("FLUSHDB").await;
-        assert_eq!(news(&mut reader, A_MOMENT).await, "!a");
+        assert_eq!(news(&mut reader, A_MOMENT).await, "!a !y");
     });
 }
 

@@ -113,6 +113,8 @@ fn run_transaction(bundle: &mut WorkingCopy<'_>, steps: &[Step], is_undone: bool
 /// Runs a batch as a writer does: it suspends the working copy after each transaction, and repeats only the one that
 /// has missed a page.
 fn run_suspended(database: &mut Database, batch: &[(Vec<Step>, bool)]) -> Vec<Vec<String>> {
+    // Each other batch begins with a purge, too.
+    database.batch(|_| ());
     let mut fetched = FetchedPages::default();
     let mut draft: Option<Draft> = None;
     let mut replies = Vec::new();

@@ -48,13 +48,13 @@ fn a_key_of_a_redis_client_is_found_and_counted_under_its_own_number() {
 #[test]
 fn status_names_the_writer_of_a_database_only_while_that_has_keys() {
     let cluster = Cluster::start_with(1, 1, Vec::new());
-    cluster.redis(&["SELECT 0", "SET k v"]);
+    cluster.check_redis_of_first_server(&[("SELECT 0", "OK"), ("SET k v", "OK")]);
     let status = until(&cluster, "status", |ran| cell(ran, "BUNDLE", "WRITER").is_some_and(|it| it != "-"));
     assert_eq!(cell(&status, "BUNDLE", "WRITER"), cell(&status, "BUNDLE", "OWNERS"), "{status:?}");
     let bundle = &cluster.run("status --json").json()["bundles"][0];
     assert_eq!(bundle["writer"], bundle["owners"][0]);
 
-    cluster.redis(&["SELECT 0", "DEL k"]);
+    cluster.check_redis_of_first_server(&[("SELECT 0", "OK"), ("DEL k", "1")]);
     until(&cluster, "status", |ran| {
         cell(ran, "SERVER", "KEYS") == Some("0") && !ran.text().contains("BUNDLE")
     });

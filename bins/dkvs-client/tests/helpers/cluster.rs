@@ -136,6 +136,16 @@ impl Cluster {
         });
     }
 
+    /// Like [`check_redis`](Self::check_redis), through the front end of the first server.
+    pub(crate) fn check_redis_of_first_server(&self, table: &[(&str, &str)]) {
+        runtime().block_on(async {
+            let first = self.ring.servers().indices().next().expect("a server");
+            let front_end =
+                dkvs_tests::redis::RedisFrontEnd::of(&self.servers, first, dkvs_tests::PATIENCE).await;
+            front_end.connect_as_user().await.check(table).await;
+        });
+    }
+
     /// Sends Redis commands, and checks their replies.
     pub(crate) fn check_redis(&self, table: &[(&str, &str)]) {
         runtime().block_on(async {

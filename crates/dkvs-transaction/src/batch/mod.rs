@@ -290,7 +290,8 @@ impl Batch {
         if queued.is_withdrawn() && !is_dropped_later {
             return candidate.queued.fail(NOT_RUN);
         }
-        if transaction.may_write() {
+        // A procedure may list the keys, and a listing does not delete the expired ones that it meets.
+        if transaction.may_write() || transaction.procedures().next().is_some() {
             self.purge_once(copy);
         }
         self.rules.has_tracked_keys |= transaction.tracked.is_some();
@@ -360,7 +361,7 @@ impl Batch {
         }
     }
 
-    /// Deletes some expired keys of a bundle, before the batch's first write. A batch that only reads needs no commit.
+    /// Deletes some expired keys of a bundle, before the batch's first write or procedure.
     fn purge_once(&mut self, copy: &mut WorkingCopy<'_>) {
         if self.progress.has_due_keys.is_some() || !self.rules.purges() || copy.expiring_count() == Some(0) {
             return;

@@ -37,7 +37,7 @@ pub struct WatchedKey {
 enum Seen {
     /// The key had this revision, which its next write changes.
     Revision(u64),
-    /// The key was absent, and the writer [remembers](crate::writer::AbsentKeys) it.
+    /// The key was absent, and the writer [remembers](super::absent_keys) it.
     AbsentSince(Moment),
     /// The key was absent in this version of a bundle without a writer.
     AbsentIn(u64),
@@ -93,6 +93,8 @@ impl WatchedKey {
             (Seen::AbsentSince(moment), None) => {
                 surroundings.absent_keys.and_then(|absent_keys| absent_keys.is_unwritten(&self.name, moment))
             }
+            // The claim of the present writer has changed the version, too.
+            (Seen::AbsentIn(_), None) if surroundings.absent_keys.is_some() => None,
             (Seen::AbsentIn(version), None) => Some(has_version(version, copy, surroundings)),
         })
     }

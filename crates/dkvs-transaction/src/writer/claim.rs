@@ -46,7 +46,7 @@ impl Transactions {
         let mut invitation = None;
         let mut failing_since = None;
         queue.drop_withdrawn();
-        while !queue.waiting.is_empty() || self.has_listeners(queue) {
+        while invitation.is_some() || !queue.waiting.is_empty() || self.has_listeners(queue) {
             let count = queue.waiting.len();
             let found = match invitation.take() {
                 Some(term) => self.claim(&queue.name, Some(term)).await,

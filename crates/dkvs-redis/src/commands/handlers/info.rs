@@ -225,13 +225,13 @@ async fn keyspace(caller: &Caller) -> String {
     let front_end = &caller.front_end;
     let line = async |(db, count): (u8, u64)| {
         let expiring = match front_end.databases.keyspace(db) {
-            Some(Keyspace::Bundle(db)) => {
-                timeout(EXPIRING_COUNT_MAX, front_end.registers.transactions.count_expiring(db))
+            Some(Keyspace::Bundle(stored)) if front_end.peers.held_up.since(db).is_none() => {
+                timeout(EXPIRING_COUNT_MAX, front_end.registers.transactions.count_expiring(stored))
                     .await
                     .ok()
                     .flatten()
             }
-            Some(Keyspace::Registers(_) | Keyspace::Quorum) | None => None,
+            Some(_) | None => None,
         };
         let rest = expiring.map(|expiring| format!(",expires={},avg_ttl=0", expiring.min(count)));
         format!("db{db}:keys={count}{} ", rest.unwrap_or_default())
