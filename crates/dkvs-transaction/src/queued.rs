@@ -106,8 +106,14 @@ impl QueuedTransaction {
         self.patience.as_ref().is_some_and(|patience| patience.has_blocked())
     }
 
-    /// Whether it may be committed or relayed after an [absence](dkvs_driver::absence). The connection of a command
-    /// that has blocked checks its client by itself, before it delivers anything.
+    /// Whether it has blocked, and its client still waits.
+    pub(crate) fn waits_in_line(&self) -> bool {
+        self.has_blocked() && self.level() == Level::Blocks
+    }
+
+    /// Whether it may still be committed or relayed. After an [absence](dkvs_driver::absence) of this server, its
+    /// client may have resent it elsewhere. The connection of a command that has blocked checks its client by itself,
+    /// before it delivers anything.
     pub(crate) fn clearance(&self, absences: &Absences) -> Clearance {
         match self.arrived {
             Some(arrived) if self.transaction.may_write() && !self.has_blocked() => {

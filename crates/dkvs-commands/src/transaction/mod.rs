@@ -28,7 +28,7 @@
 //! is then rolled back, and [`WorkingCopy::suspend`] returns a [`Miss`]. The front end fetches the tail from any owner,
 //! which also sends the pages that the same commands would miss next ([`prefetch`]).
 //!
-//! **The second attempt** has the same working copy and the same random seed, so it asks for the tail again, and now
+//! **The second run** has the same working copy and the same random seed, so it asks for the tail again, and now
 //! pops 41. The pop copies the tail and the path to it. The short values `active` and `job:41` change only in the
 //! working copy's map. [`WorkingCopy::finish`] writes the three keys to copies of their leaves, under a new root.
 //! Nobody else can see any of this yet.

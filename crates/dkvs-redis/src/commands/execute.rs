@@ -1,5 +1,5 @@
 //! Starts a command in the keyspace of the selected database. Most commands are first parsed into a [`Plan`], a list of
-//! operations on single keys, which this file runs.
+//! operations on single keys, which this file runs. In a bundle, every command becomes a [job](super::job) instead.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! *Held* commands wait for an earlier command of the pipeline on their key. Later commands on other keys start
-//! meanwhile, so a pipeline runs in *waves*.
+//! meanwhile, so a pipeline runs in *waves*. In a bundle none is held, because its queue keeps the order.
 //!
 //! ```text
 //!   SET a, GET a, SET b, GET b      first wave: SET a, SET b      second wave: GET a, GET b

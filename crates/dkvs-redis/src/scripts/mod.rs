@@ -1,8 +1,8 @@
 //! Scripts: what lies between `EVAL` and the [sandbox](dkvs_lua).
 //!
 //! A script runs on a [worker](dkvs_transaction::machine::workers) as the body of a [transaction](dkvs_transaction), so
-//! on a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Servers never
-//! see Lua.
+//! on a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Only front
+//! ends run Lua, and owners see only its writes.
 //!
 //! In a bundle a script may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first runs
 //! without any. If it then touches one of them, that attempt is thrown away, and the script runs again on that key's

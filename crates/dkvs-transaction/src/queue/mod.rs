@@ -101,9 +101,13 @@ impl<'a> Queue<'a> {
     }
 
     pub(crate) fn undo_next(&mut self) {
-        if let Some(next) = self.writer.next.take() {
-            self.undo(*next);
+        let Some(mut next) = self.writer.next.take() else { return };
+        // The blocked commands that it has served get their places back.
+        for served in next.members.extract_if(.., |member| member.queued.waits_in_line()) {
+            self.writer.waiters.add(served.queued, true);
         }
+        self.undo(*next);
+        self.writer.waiters.wake_all();
     }
 
     /// Lets the connections send their replies and read, for as long as each tick brings further transactions. Those

@@ -6,8 +6,8 @@
 //!             <─ Done 7, Done 8 ──────────────────────────────────────┘
 //! ```
 //! An origin numbers its transactions within its *session*, which outlasts terms. It sends them in order over a *link*,
-//! a pair of [streams](pipe) of [frames](frames) that belongs to one term. The link takes a [route](routes): the direct
-//! one, or a detour through an owner.
+//! a pair of [streams](pipe) of [frames](frames) that belongs to one term. It is not a TCP connection, and takes a
+//! [route](routes): the direct one, or a detour through an owner.
 //!
 //! After any failure the origin begins a new link, perhaps to a new writer, and *repeats* the transactions that have no
 //! answer. The writer answers a repeated one from its *receipt*, or else runs it. The receipts of a session lie in a

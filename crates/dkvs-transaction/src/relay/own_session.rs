@@ -88,7 +88,11 @@ impl Queue<'_> {
     pub(super) fn gather_relayed(&mut self) {
         let blocked = self.writer.waiters.take_all();
         self.put_back(blocked);
-        self.waiting.make_contiguous().sort_by_key(|queued| queued.relayed_as.unwrap_or(u64::MAX));
+        self.waiting.make_contiguous().sort_by_key(|queued| {
+            // A failed commit may have served some, which keep their places too.
+            let place = queued.patience.as_ref().filter(|it| it.has_blocked()).map(|it| it.place);
+            (queued.relayed_as.unwrap_or(u64::MAX), place.is_none(), place)
+        });
     }
 
     /// Fails those of the first `count` transactions that should not wait out an outage of this `age`. The relayed ones

@@ -33,6 +33,7 @@ impl Step<'_> {
         mut sealed: Sealed,
     ) -> Ended {
         let transactions = self.transactions;
+        queue.writer.has_crowd = batch.members.len() > 1;
         let chunks_owed = sealed.chunks_owed.max(transactions.evictions_owed(&queue.name, &batch, &sealed));
         let mut next = transactions.next_batch(queue, &batch, &sealed).filter(|_| chunks_owed == 0);
         let new_pages = if next.is_some() { sealed.changes.new_pages().to_vec() } else { Vec::new() };

@@ -70,7 +70,7 @@ pub(crate) enum Ended {
     /// The batch has only read, and a full disk has refused to delete an expired key that another server may still
     /// consider live.
     ExpiryIsFresh { count: usize },
-    /// Nobody waits for its result any more, or another front end must run its transactions.
+    /// All its commands have blocked, nobody waits for its result any more, or another front end must run them.
     Abandoned,
 }
 

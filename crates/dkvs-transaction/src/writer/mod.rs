@@ -36,6 +36,7 @@ pub(crate) mod waiters;
 use std::time::Duration;
 
 use dkvs_core::membership::features::WRITERS_PROTOCOL;
+use dkvs_core::numbering;
 use dkvs_driver::register::RegisterSnapshot;
 use tokio::time::Instant;
 
@@ -73,7 +74,10 @@ impl Transactions {
         queue.undo_next();
         queue.writer.is_lost = queue.name.is_bundle() && self.hooks.takes_part();
         if let Some(term) = queue.writer.term.take() {
-            tracing::debug!(db = queue.name.db, "this front end is no longer the writer of a bundle");
+            tracing::debug!(
+                db = numbering::number_of_stored(queue.name.db),
+                "this front end is no longer the writer of a bundle"
+            );
             term.sessions.end();
             queue.writer.tip = None;
             queue.contention = Contention::default();

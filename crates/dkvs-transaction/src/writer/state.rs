@@ -26,6 +26,8 @@ pub(crate) struct Writer {
     /// The batch that has begun on the tip while that was in flight.
     pub(crate) next: Option<Box<Batch>>,
     pub(crate) waiters: Waiters,
+    /// Whether the last batch has had several members, whose clients may soon send more.
+    pub(crate) has_crowd: bool,
     /// When a step has last failed to land.
     pub(super) failed_at: Option<Instant>,
 }

@@ -51,7 +51,9 @@ impl Transactions {
                 Box::pin(self.find_role(&mut queue, &mut session)).await;
             } else if is_busy {
                 Box::pin(self.advance(&mut queue)).await;
-                queue.gather().await;
+                if queue.writer.has_crowd || queue.has_work() {
+                    queue.gather().await;
+                }
             } else if self.may_release(&mut queue).await && queue.try_release() {
                 return;
             } else {
