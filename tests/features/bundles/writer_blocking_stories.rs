@@ -124,3 +124,31 @@ fn a_new_entry_reaches_only_the_first_consumer_of_a_group() {
         assert_eq!(second.reply().await, "*-1");
     });
 }
+
+#[test]
+fn a_restore_ends_no_wait_and_fails_no_later_write() {
+    for first in SEATS {
+        play(async |scene| {
+            assert_eq!(scene.run(Seat::Third, "INCR n").await, ":1");
+            let clients = block_in_order(scene, &[Seat::Origin, Seat::Writer]).await;
+            sleep(SECOND).await;
+            scene.replace_bundle().await;
+            assert_eq!(scene.run(first, "INCR n").await, ":1", "{first:?}");
+            sleep(SECOND).await;
+            assert_eq!(scene.run(Seat::Third, "RPUSH q a b").await, ":2", "{first:?}");
+            assert_served_in_order(clients).await;
+        });
+    }
+}
+
+#[test]
+fn a_blocked_read_of_a_stream_outlasts_a_key_of_another_type() {
+    play(async |scene| {
+        for seat in SEATS {
+            let mut reader = block(scene, seat, "XREAD BLOCK 0 STREAMS x $").await;
+            assert_eq!(scene.run(Seat::Third, "SET x 1; DEL x; XADD x 1-1 f v").await, "+OK :1 $3 1-1");
+            assert_eq!(reader.reply().await, ENTRY, "{seat:?}");
+            scene.run(Seat::Third, "DEL x").await;
+        }
+    });
+}

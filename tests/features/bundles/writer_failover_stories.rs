@@ -48,14 +48,18 @@ fn a_relayed_pipeline_counts_once_whenever_the_writer_is_killed() {
     assert_pipeline_counts_once(|scene| scene.kill(Seat::Writer), |_| {});
 }
 
+fn heal(scene: &Scene<'_>) {
+    scene.heal();
+}
+
 #[test]
 fn a_relayed_pipeline_counts_once_whenever_the_writer_is_cut_off_and_although_it_returns() {
-    assert_pipeline_counts_once(|scene| scene.isolate(Seat::Writer), |scene| scene.heal());
+    assert_pipeline_counts_once(|scene| scene.isolate(Seat::Writer), heal);
 }
 
 #[test]
 fn a_relayed_pipeline_counts_once_whenever_it_must_take_a_detour() {
-    assert_pipeline_counts_once(|scene| scene.cut(Seat::Origin, Seat::Writer), |scene| scene.heal());
+    assert_pipeline_counts_once(|scene| scene.cut(Seat::Origin, Seat::Writer), heal);
 }
 
 #[test]

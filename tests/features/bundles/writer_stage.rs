@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dkvs::Client;
 use dkvs_cluster::ServerConfig;
+use dkvs_commands::Command;
 use dkvs_commands::transaction::{WriterHeader, claim};
 use dkvs_redis::{Address, Config};
 use dkvs_testkit::network::Link;
@@ -111,6 +112,11 @@ impl Scene<'_> {
         let bundle = opened.slot.value.clone();
         let claimed = opened.reader.run(|pages| ready(claim(bundle.as_ref(), &header, &pages))).await;
         claimed.unwrap().unwrap().sessions.len()
+    }
+
+    /// Removes the bundle with its header and its sessions, as a restore does.
+    pub(super) async fn replace_bundle(&self) {
+        self.client.driver().bundle(BUNDLE).run(&Command::DELETE).await.unwrap();
     }
 
     /// Cuts all links between two processes.

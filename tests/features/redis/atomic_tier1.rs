@@ -117,7 +117,7 @@ async fn each_database_has_its_own_keys() {
         eventually("INFO to count the keys of the selected database", || async {
             let info = front_end.select(db).await.ask("INFO keyspace").await;
             assert!(info.matches(":keys=").count() <= 1, "{info}");
-            info.lines().any(|line| line.trim_end() == format!("db{db}:keys={keys}")).then_some(())
+            info.contains(&format!("\ndb{db}:keys={keys},")).then_some(())
         })
         .await;
     }

@@ -12,7 +12,7 @@ use dkvs_net::join::join_all;
 use dkvs_transaction::Wait;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::streams::{
-    CommandBuilder, STEP_CHANGED_LEN_MAX, enough_len, has_error, has_news, needs_check,
+    CommandBuilder, STEP_CHANGED_LEN_MAX, ends_wait, enough_len, has_error, has_news, needs_check,
 };
 use dkvs_transaction::jobs::{Done, Job};
 use tokio::time::Instant;
@@ -64,7 +64,7 @@ pub(crate) fn await_entries(
         let (Done::Streams(replies), _) = running.await? else {
             unreachable!("the job is a read of streams")
         };
-        Ok(has_news(&read, &replies).then_some(replies))
+        Ok(ends_wait(&read, &replies).then_some(replies))
     };
     (wait, found)
 }

@@ -49,10 +49,11 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
 fn may_have_lost_watch(exec: &Call, registers: &Registers) -> bool {
     let previous = registers.redis[..exec.number].iter().rfind(|call| call.connection == exec.connection);
     let Some(watch) = previous else { return false };
-    let may_watch_absent_key = match exec.request {
+    let may_watch_absent_key = if matches!(exec.request, Request::Append(_)) {
         // A journal is watched together with its read.
-        Request::Append(_) => watch.request == Request::Read && watch.tokens().is_some_and(<[_]>::is_empty),
-        _ => matches!(watch.step(), Some(Step::Watch(_))),
+        watch.request == Request::Read && watch.tokens().is_some_and(<[_]>::is_empty)
+    } else {
+        matches!(watch.step(), Some(Step::Watch(_)))
     };
     // A disk stores a claim some time before that is decided.
     let meanwhile = watch.called.saturating_sub(micros(SETTLE))..=exec.returned;

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::seal::Sealed;
 use crate::failure::{Failure, FailureKind};
-use crate::jobs::{Job, Outcome, Risk, Surroundings, Transaction};
+use crate::jobs::{Outcome, Procedure, Risk, Surroundings, Transaction};
 use crate::patience::Level;
 use crate::queued::{Caller, NOT_RUN, QueuedTransaction, StepSize};
 use crate::relay::encode_answer;
@@ -155,11 +155,8 @@ impl Rules {
 
     /// The bytes that a transaction costs before it touches any page. `None` if it needs a worker in any case.
     fn inline_len(&self, transaction: &Transaction) -> Option<usize> {
-        let len = transaction.jobs.iter().try_fold(0, |len, job| match job {
-            Job::Procedure(procedure) if !procedure.is_quick() => None,
-            _ => Some(len + JOB_LEN + self.value_len() + job.carried_len()),
-        });
-        len.filter(|len| *len <= INLINE_LEN_MAX)
+        let len = transaction.jobs.iter().map(|job| JOB_LEN + self.value_len() + job.carried_len()).sum();
+        (len <= INLINE_LEN_MAX && transaction.procedures().all(Procedure::is_quick)).then_some(len)
     }
 }
 
@@ -270,8 +267,8 @@ impl Batch {
         {
             return Some(Candidate { queued, is_woken: true });
         }
-        let queued = self.waiting.pop_front_if(|first| first.size == self.rules.size)?;
-        Some(Candidate { queued, is_woken: false })
+        self.waiting.front().filter(|first| first.size == self.rules.size)?;
+        Some(Candidate { queued: self.waiting.pop_front()?, is_woken: false })
     }
 
     /// Returns a transaction that has left no trace to where it came from.
@@ -425,8 +422,8 @@ mod tests {
     use dkvs_proto::page::PageIds;
 
     use super::*;
-    use crate::jobs::Done;
     use crate::jobs::watched::Watched;
+    use crate::jobs::{Done, Job};
     use crate::procedure_limits;
     use crate::reply_budget::values_len_max;
 

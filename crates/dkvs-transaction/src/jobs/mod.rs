@@ -17,7 +17,7 @@ use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
 use self::calls::ScriptCalls;
-use self::streams::{has_news, read_copy};
+use self::streams::{ends_wait, read_copy};
 use self::watched::{Watched, WatchedKey};
 use crate::failure::Failure;
 use crate::jobs::absent_keys::AbsentKeys;
@@ -297,7 +297,7 @@ impl Transaction {
         let Ok(Applied { results: Some(results), .. }) = outcome else { return false };
         match (&self.jobs[..], &results[..]) {
             ([Job::Pop(_)], [Done::Popped(_, reply)]) => *reply == Reply::NilArray,
-            ([Job::ReadStreams { read, .. }], [Done::Streams(replies)]) => !has_news(read, replies),
+            ([Job::ReadStreams { read, .. }], [Done::Streams(replies)]) => !ends_wait(read, replies),
             _ => false,
         }
     }

@@ -1,7 +1,7 @@
 //! The job that reads streams of a bundle, for `XREAD` and `XREADGROUP`.
 
 use dkvs_commands::transaction::WorkingCopy;
-use dkvs_commands::{Command, ParseError, Reply, StreamRead};
+use dkvs_commands::{Command, CommandError, ParseError, Reply, StreamRead};
 
 use crate::failure::Failure;
 use crate::reply_budget::values_len_max;
@@ -56,7 +56,14 @@ pub fn needs_check(read: &StreamRead) -> bool {
     read.group.is_some() && read.keys.len() > 1
 }
 
-/// Whether these replies end the wait of a blocking read.
+/// Whether these replies end the wait of a blocked read. As in Redis, only a group's wait ends when a key gets another
+/// type.
+pub fn ends_wait(read: &StreamRead, replies: &[Reply]) -> bool {
+    let is_ignored = |reply: &Reply| read.group.is_none() && *reply == Reply::Error(CommandError::WrongType);
+    replies.iter().any(|reply| !is_ignored(reply) && has_news(read, std::slice::from_ref(reply)))
+}
+
+/// Whether a read has a reply for its client, and so does not begin to wait.
 pub fn has_news(read: &StreamRead, replies: &[Reply]) -> bool {
     has_error(replies) || replies.iter().any(|reply| read.shows(reply))
 }

@@ -53,6 +53,8 @@ pub(super) enum ToOrigin {
     Notes(Vec<Note>),
     /// The origin should become the writer.
     Invitation,
+    /// The term is over, and no transaction without an answer has run on this link, or will.
+    Settled,
 }
 
 /// A transaction on its way to the writer.

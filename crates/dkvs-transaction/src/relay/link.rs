@@ -174,6 +174,19 @@ impl Link {
         self.has_changed.notify_waiters();
     }
 
+    /// Ends the link once all transactions that have run have their answers, and tells the origin so.
+    pub(super) fn settle(&self) {
+        if !self.has_ended() {
+            self.tell(&ToOrigin::Settled);
+        }
+        self.end();
+    }
+
+    /// Releases the memory budget of the answers that may never be fetched.
+    pub(super) fn release_budget(&self) {
+        self.state.lock().unacknowledged.iter_mut().for_each(|(.., charge)| *charge = None);
+    }
+
     /// Whether its origin has left commands or listeners behind.
     pub(super) fn is_deserted(&self) -> bool {
         let state = self.state.lock();
@@ -207,8 +220,8 @@ impl Link {
             // This call may have been overtaken by one that listens.
             state.listens_at.take_if(|listens_at| *listens_at <= *offset);
         }
-        while let Some((_, number, _)) = state.unacknowledged.pop_front_if(|(end, ..)| *end <= call.received)
-        {
+        let count = state.unacknowledged.partition_point(|(end, ..)| *end <= call.received);
+        for (_, number, _) in state.unacknowledged.drain(..count) {
             self.session.acknowledge(number);
         }
         if state.pipe.add_chunk(call.chunk).is_err() {
@@ -286,7 +299,7 @@ impl Link {
     }
 
     fn send_answer(&self, state: &mut State, number: u64, answer: Bytes, is_from_receipt: bool) {
-        let charge = reply_budget::charge(&self.replies, answer.len());
+        let charge = reply_budget::charge(&self.replies, answer.len()).filter(|_| !self.has_ended());
         let end = state.pipe.push(&ToOrigin::Done { number, is_from_receipt, answer });
         state.unacknowledged.push_back((end, number, charge));
         self.has_changed.notify_waiters();

@@ -18,7 +18,8 @@
 //!   run again behind it.
 //! - A transaction runs only in the term that its link names, and only while that link is its session's last. A new
 //!   link opens between two steps, so all that the old one has run is decided by then.
-//! - A session is refused if its page may have been removed. Its transactions then have an unknown outcome.
+//! - A session is refused if its page may have been removed. Its transactions then have an unknown outcome, unless
+//!   their last writer has lived to say that they have not run.
 //!
 //! A session needs no commit of its own: it is stored with its first write. So reads are relayed on full disks too.
 

@@ -77,6 +77,10 @@ struct Origin<'a, 'q> {
     /// The transactions that were sent and have no answer, by their numbers: those that have blocked, and the others.
     blocked: BTreeMap<u64, QueuedTransaction>,
     running: BTreeMap<u64, QueuedTransaction>,
+    /// Those among them that may have run on an earlier link.
+    repeated: BTreeSet<u64>,
+    /// Whether the writer has said that the others have not run.
+    is_settled: bool,
     /// The numbers of the blocking ones among them.
     by_place: BTreeMap<Place, u64>,
     /// The last number of each group that has running transactions.
@@ -108,9 +112,12 @@ impl Transactions {
     ) -> Exit {
         let op = self.cluster.next_op();
         let nonce = op.client ^ op.sequence.rotate_left(32);
+        queue.gather_relayed();
+        if session.id.is_some_and(|id| id.since < route.forgotten_before) && !queue.has_relayed() {
+            *session = OwnSession::default();
+        }
         session.id.get_or_insert(SessionId { since: route.version, nonce });
         session.last_link += 1;
-        queue.gather_relayed();
         queue.writer.tip = None;
         let mut origin = Origin {
             transactions: self,
@@ -122,6 +129,8 @@ impl Transactions {
             errands: FuturesUnordered::new(),
             blocked: BTreeMap::new(),
             running: BTreeMap::new(),
+            repeated: BTreeSet::new(),
+            is_settled: false,
             by_place: BTreeMap::new(),
             groups: VecDeque::new(),
             last_tracked: 0,
@@ -137,14 +146,19 @@ impl Transactions {
         };
         let (exit, is_forgotten) = origin.run().await;
         // The braces end the calls, which borrow what the origin borrows.
-        let Origin { blocked, running, .. } = { origin };
+        let Origin { mut blocked, mut running, repeated, is_settled, .. } = { origin };
+        if is_settled {
+            let never_run =
+                blocked.iter_mut().chain(&mut running).filter(|(number, _)| !repeated.contains(number));
+            never_run.for_each(|(_, queued)| queued.relayed_as = None);
+        }
         queue.put_back(running.into_values());
         for queued in blocked.into_values() {
             // They keep waiting in an outage, unlike the transactions of the queue.
             if queued.level() == Level::Blocks {
-                queue.writer.waiters.add(queued, false)
+                queue.writer.waiters.add(queued, false);
             } else {
-                queue.waiting.push_back(queued)
+                queue.waiting.push_back(queued);
             }
         }
         if is_forgotten {
@@ -229,14 +243,15 @@ impl Origin<'_, '_> {
         let mut last = None;
         let mut must_retry = false;
         for _ in 0..JOBS_MAX {
-            let Some(queued) = self.queue.waiting.pop_front_if(|_| self.pipe.unsent_len() < GROUP_LEN) else {
+            if self.pipe.unsent_len() >= GROUP_LEN {
                 break;
-            };
+            }
+            let Some(queued) = self.queue.waiting.pop_front() else { break };
             match queued.clearance(absences) {
                 Clearance::Granted => last = self.send(queued, Level::Blocks).or(last),
                 // The writer tells whether it has run, and does not run it now.
                 Clearance::Refused if queued.relayed_as.is_some() => {
-                    last = self.send(queued, Level::Gone).or(last)
+                    last = self.send(queued, Level::Gone).or(last);
                 }
                 Clearance::Refused => queued.fail(Failure::AFTER_ABSENCE),
                 Clearance::Wait => {
@@ -265,6 +280,7 @@ impl Origin<'_, '_> {
             self.session.last_number += 1;
             self.session.last_number
         });
+        self.repeated.extend(is_repeated.then_some(number));
         let patience = queued.patience.as_ref();
         self.by_place.extend(patience.map(|patience| (patience.place, number)));
         self.pipe.push(&ToWriter::Run(Relayed {
@@ -357,11 +373,13 @@ impl Origin<'_, '_> {
                 if let Some(patience) = &queued.patience {
                     self.by_place.remove(&patience.place);
                 }
+                self.repeated.remove(&number);
                 transactions.answer_relayed(queued, &answer, is_from_receipt);
             }
             ToOrigin::Blocked(number) => {
                 let Some(queued) = self.running.remove(&number) else { return };
                 queued.patience.iter().for_each(|patience| patience.note_blocked());
+                self.repeated.remove(&number);
                 self.blocked.insert(number, queued);
             }
             ToOrigin::Notes(notes) => {
@@ -370,6 +388,7 @@ impl Origin<'_, '_> {
                     |number| running.get(&number).or(blocked.get(&number))?.transaction.tracked.as_deref();
                 transactions.hooks.track(db, Notes { all: &notes, find: &find }).await;
             }
+            ToOrigin::Settled => self.is_settled = true,
             ToOrigin::Invitation if transactions.is_stopping() => {}
             ToOrigin::Invitation => {
                 let prepare = async move {

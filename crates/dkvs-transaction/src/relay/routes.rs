@@ -25,6 +25,8 @@ pub(crate) struct Route {
     pub(crate) term: u64,
     /// The version in which the term was found.
     pub(super) version: u64,
+    /// A session that began before this version may be forgotten.
+    pub(super) forgotten_before: u64,
     writer: ServerName,
     /// The server of a detour.
     pub(super) via: Option<ServerName>,
@@ -56,8 +58,7 @@ impl Transactions {
             return async move { cluster.relay(&writer, call).await }.boxed();
         }
         let mailbox = self.bundles.mailboxes.get(usize::from(call.db));
-        let sessions = mailbox.and_then(|mailbox| mailbox.sessions.lock().clone());
-        match (sessions.filter(|sessions| sessions.term == call.term), call.link) {
+        match (mailbox.and_then(|mailbox| mailbox.sessions_of(call.term)), call.link) {
             (Some(sessions), Some(call)) => sessions.answer(call, self, decoder),
             (Some(sessions), None) => sessions.answer_probe().boxed(),
             (None, _) => ready(RelayAnswer::Ended).boxed(),
@@ -115,6 +116,13 @@ impl Transactions {
 impl Route {
     /// `None` if no server leads to the writer.
     fn direct(db: u8, header: &WriterHeader, version: u64) -> Option<Self> {
-        Some(Self { db, term: header.term, version, writer: header.server.parse().ok()?, via: None })
+        Some(Self {
+            db,
+            term: header.term,
+            version,
+            forgotten_before: header.forgotten_before,
+            writer: header.server.parse().ok()?,
+            via: None,
+        })
     }
 }

@@ -124,9 +124,21 @@ impl Sessions {
     }
 
     pub(crate) fn end(&self) {
+        self.end_links(Link::end);
+    }
+
+    /// Ends the term when no commit is undecided. The origins then need no receipts, which a restore may have removed.
+    pub(crate) fn settle(&self) {
+        self.end_links(Link::settle);
+    }
+
+    fn end_links(&self, end: fn(&Link)) {
         let state = self.state.lock();
         self.ended.cancel();
-        state.links().for_each(|link| link.end());
+        for link in state.links() {
+            end(link);
+            link.release_budget();
+        }
     }
 
     pub(crate) fn has_ended(&self) -> bool {

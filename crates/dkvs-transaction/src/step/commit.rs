@@ -104,6 +104,7 @@ impl Step<'_> {
         }
         if matches!(sent, Err(Error::Unknown(_))) {
             // The origins learn the outcome from the next writer, which may be better placed.
+            queue.writer.term.iter().for_each(|term| term.sessions.end());
             self.transactions.resign(queue).await;
             match await_outcome(&mut self.transaction, sent, queue, &mut batch).await {
                 Some(learned) => sent = learned,

@@ -66,7 +66,7 @@ impl Transactions {
                 Ok(Found::Rival) => {}
                 // The reservation of a dead writer's long step ends soon, and only a writer has the receipts.
                 Err(failure) if failure.kind() == FailureKind::Held && queue.has_relayed() => {
-                    sleep(RETRY_PAUSE).await
+                    sleep(RETRY_PAUSE).await;
                 }
                 Err(failure) if failure.is_outage() => {
                     queue.fail_in_outage(
@@ -160,8 +160,5 @@ impl Transactions {
 
 /// A claim that a full disk has refused is no outage, even if some owner has stored it.
 fn failure_of_claim(error: Error) -> Failure {
-    match error {
-        Error::Unknown(report) => Error::Unavailable(report).into(),
-        error => error.into(),
-    }
+    if let Error::Unknown(report) = error { Error::Unavailable(report).into() } else { error.into() }
 }

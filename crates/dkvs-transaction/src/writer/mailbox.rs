@@ -1,7 +1,7 @@
 //! What connections and peers share with the tasks of bundles.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use dkvs_core::register::bundle::BUNDLES;
 use parking_lot::Mutex;
@@ -25,8 +25,12 @@ pub(crate) struct Mailbox {
     has_news: Notify,
     /// The commands whose clients have timed out or gone.
     impatient: Mutex<Vec<Place>>,
+    /// The number of keys with an expiry that the writer has last told.
+    pub(super) expiring_count: AtomicU64,
     /// The sessions of this front end's last term.
     pub(crate) sessions: Mutex<Option<Arc<Sessions>>>,
+    /// Those of the term before, for the origins that were idle when it ended.
+    pub(crate) former_sessions: Mutex<Option<Arc<Sessions>>>,
 }
 
 impl Bundles {
@@ -40,6 +44,13 @@ impl Bundles {
 }
 
 impl Mailbox {
+    /// The sessions of this term, if it is one of this front end's last two.
+    pub(crate) fn sessions_of(&self, term: u64) -> Option<Arc<Sessions>> {
+        let of_term =
+            |sessions: &Mutex<Option<Arc<Sessions>>>| sessions.lock().clone().filter(|it| it.term == term);
+        of_term(&self.sessions).or_else(|| of_term(&self.former_sessions))
+    }
+
     pub(crate) fn wake(&self) {
         self.has_news.notify_one();
     }

@@ -78,7 +78,8 @@ impl Transactions {
                 db = numbering::number_of_stored(queue.name.db),
                 "this front end is no longer the writer of a bundle"
             );
-            term.sessions.end();
+            term.sessions.settle();
+            *self.mailbox(queue.name.db).former_sessions.lock() = Some(term.sessions);
             queue.writer.tip = None;
             queue.contention = Contention::default();
             queue.waiting.extend(queue.writer.waiters.take_ended());

@@ -67,14 +67,19 @@ impl Transactions {
         }
     }
 
-    /// The number of a bundle's keys that have an expiry. `None` if its writer does not tell.
-    pub async fn count_expiring(self: &Arc<Self>, db: u8) -> Option<u64> {
+    /// The number of a bundle's keys that have an expiry. Unless its writer tells that within `patience`, it is the
+    /// last one that this front end has heard.
+    pub async fn count_expiring(self: &Arc<Self>, db: u8, patience: Duration) -> u64 {
         let (caller, answer) = oneshot::channel();
         let queued = QueuedTransaction::new(Transaction::of(vec![Job::CountExpiring]), Caller::Local(caller));
         self.push(RegisterName::of_bundle(db), queued);
-        let (results, _) = answer.await.ok()?.ok()?;
-        let [Done::Command(Reply::Integer(count))] = results?[..] else { return None };
-        count.try_into().ok()
+        let last = &self.mailbox(db).expiring_count;
+        if let Ok(Ok(Ok((Some(results), _)))) = timeout(patience, answer).await
+            && let [Done::Command(Reply::Integer(count))] = results[..]
+        {
+            last.store(count.unsigned_abs(), Ordering::Relaxed);
+        }
+        last.load(Ordering::Relaxed)
     }
 
     /// Invites other front ends to become the writers of this one's bundles, and waits a moment for them. So their

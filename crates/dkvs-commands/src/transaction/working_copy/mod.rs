@@ -406,7 +406,7 @@ impl<'a> WorkingCopy<'a> {
             match self.undo.contents {
                 None => self.undo.keys.push((name.clone(), key.clone())),
                 Some(_) if self.undo.later_names.len() <= LISTED_WRITES_MAX => {
-                    self.undo.later_names.push(name.clone())
+                    self.undo.later_names.push(name.clone());
                 }
                 Some(_) => {}
             }

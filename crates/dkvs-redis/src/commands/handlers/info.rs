@@ -15,7 +15,6 @@ use dkvs_transaction::BundleLen;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::calls::KeyLookups;
 use futures::future::join_all;
-use tokio::time::timeout;
 
 use super::cluster::replication_offset;
 use super::connection::REDIS_VERSION;
@@ -220,21 +219,19 @@ fn cpu_times() -> String {
 }
 
 /// The section `Keyspace`: a field for each database that has keys. Only the writer of a bundle knows how many of them
-/// have an expiry. Elsewhere, and if it does not answer, the line ends before that number.
+/// have an expiry. Other databases show 0, because clients expect the field.
 async fn keyspace(caller: &Caller) -> String {
     let front_end = &caller.front_end;
     let line = async |(db, count): (u8, u64)| {
         let expiring = match front_end.databases.keyspace(db) {
-            Some(Keyspace::Bundle(stored)) if front_end.peers.held_up.since(db).is_none() => {
-                timeout(EXPIRING_COUNT_MAX, front_end.registers.transactions.count_expiring(stored))
-                    .await
-                    .ok()
-                    .flatten()
+            Some(Keyspace::Bundle(stored)) => {
+                let is_held_up = front_end.peers.held_up.since(db).is_some();
+                let patience = if is_held_up { Duration::ZERO } else { EXPIRING_COUNT_MAX };
+                front_end.registers.transactions.count_expiring(stored, patience).await
             }
-            Some(_) | None => None,
+            Some(Keyspace::Registers(_) | Keyspace::Quorum) | None => 0,
         };
-        let rest = expiring.map(|expiring| format!(",expires={},avg_ttl=0", expiring.min(count)));
-        format!("db{db}:keys={count}{} ", rest.unwrap_or_default())
+        format!("db{db}:keys={count},expires={},avg_ttl=0 ", expiring.min(count))
     };
     let counts = estimate_all(caller).await;
     join_all(counts.into_iter().filter(|(_, count)| *count > 0).map(line)).await.concat()
