@@ -64,7 +64,7 @@ impl Driver {
     /// Calls the writer of a bundle at a server. It gives up on a silent server as soon as a commit would.
     pub async fn relay(&self, server: &ServerName, call: RelayCall) -> RelayAnswer {
         let snapshot = self.snapshot();
-        let Some(server) = snapshot.ring.servers().position(server) else { return RelayAnswer::Silent };
+        let Some(index) = snapshot.ring.servers().position(server) else { return RelayAnswer::Silent };
         let options = CallOptions {
             passed_on: true,
             silence: Some(self.silence(self.timeout())),
@@ -72,18 +72,34 @@ impl Driver {
         };
         let request = ClientRequest::FrontEnd(FrontEndAsk::Relay(Box::new(call)));
         let call =
-            async { self.call(&snapshot, server, request, options, true)?.fenced().over_link(true).await };
+            async { self.call(&snapshot, index, request, options, true)?.fenced().over_link(true).await };
         match call.await.map(|answered| answered.answer) {
             Ok(Answer::Client(ClientAnswer::FrontEnd(FrontEndAnswer::Relayed(answer)))) => answer,
             Ok(_) => RelayAnswer::Silent,
             Err(error) => {
                 if matches!(error, CallError::Silent(_) | CallError::Absent(_) | CallError::Broken(_)) {
-                    // The server may be the proposer too, and a claim must not wait for it again.
-                    snapshot.suspect(server);
-                    self.registers().skip(snapshot.name(server));
+                    self.avoid(server);
                 }
                 RelayAnswer::Silent
             }
+        }
+    }
+
+    /// Like [`has_stopped`](Self::has_stopped). If so, the next requests do not wait for that server.
+    pub async fn avoid_if_stopped(&self, server: &ServerName) -> bool {
+        let has_stopped = self.has_stopped(server).await;
+        if has_stopped {
+            self.avoid(server);
+        }
+        has_stopped
+    }
+
+    /// A silent writer may be the proposer too, and a claim must not wait for it again.
+    fn avoid(&self, server: &ServerName) {
+        let snapshot = self.snapshot();
+        if let Some(index) = snapshot.ring.servers().position(server) {
+            snapshot.suspect(index);
+            self.registers().skip(snapshot.name(index));
         }
     }
 

@@ -168,6 +168,12 @@ impl Link {
         !self.has_ended() && !self.state.lock().is_silent_for(time)
     }
 
+    /// Whether a living origin may still lack answers.
+    pub(super) fn is_delivering(&self) -> bool {
+        let state = self.state.lock();
+        !state.unacknowledged.is_empty() && !state.is_silent_for(TICK)
+    }
+
     /// The answers that it has can still be fetched.
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);

@@ -17,10 +17,11 @@ use dkvs_proto::message::relay::{LinkCall, RelayAnswer, SessionId};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::frames::{Relayed, ToOrigin, ToWriter, encode_transaction};
 use super::pipe::{CHUNK_LEN_MAX, Malformed, Pipe};
+use super::routes::DOUBT;
 use super::sessions::SESSION_SILENCE_MAX;
 use super::{OwnSession, Route};
 use crate::Transactions;
@@ -30,6 +31,7 @@ use crate::hooks::Notes;
 use crate::patience::{Level, Place};
 use crate::queue::Queue;
 use crate::queued::QueuedTransaction;
+use crate::writer::TICK;
 
 /// The most groups of transactions that wait for their answers. Transactions that arrive meanwhile share the next call.
 const GROUPS_MAX: usize = 2;
@@ -62,6 +64,8 @@ pub(crate) enum Exit {
 enum Errand {
     /// It has probed the direct route, with this success.
     Probed(bool),
+    /// It has checked whether the first server of its route has stopped, with this result.
+    Doubted(bool),
     /// It has folded the log, after an invitation.
     Prepared,
 }
@@ -100,6 +104,8 @@ struct Origin<'a, 'q> {
     is_leaving: bool,
     active_at: Instant,
     probed_at: Instant,
+    /// When it begins to doubt, unless the running transactions get news.
+    doubts_at: Instant,
 }
 
 impl Transactions {
@@ -143,6 +149,7 @@ impl Transactions {
             is_leaving: false,
             active_at: Instant::now(),
             probed_at: Instant::now(),
+            doubts_at: Instant::now(),
         };
         let (exit, is_forgotten) = origin.run().await;
         // The braces end the calls, which borrow what the origin borrows.
@@ -209,7 +216,8 @@ impl Origin<'_, '_> {
                 },
                 Some(errand) = self.errands.next() => match errand {
                     Errand::Probed(true) => self.route.via = None,
-                    Errand::Probed(false) => {}
+                    Errand::Probed(false) | Errand::Doubted(false) => {}
+                    Errand::Doubted(true) => break RelayAnswer::Silent,
                     Errand::Prepared => self.is_leaving = true,
                 },
                 _ = ticks.tick() => if self.tick() {
@@ -217,6 +225,7 @@ impl Origin<'_, '_> {
                 },
                 () = mailbox.until_woken() => {}
                 () = retry => {}
+                () = sleep_until(self.doubts_at), if !self.running.is_empty() => self.doubt(),
             }
         };
         // The other calls may still bring the last answers of a term that has ended.
@@ -295,8 +304,11 @@ impl Origin<'_, '_> {
         if queued.transaction.tracked.is_some() {
             self.last_tracked = number;
         }
-        self.running.insert(number, queued);
         self.active_at = Instant::now();
+        if self.running.is_empty() {
+            self.doubts_at = self.doubts_at.max(self.active_at + DOUBT);
+        }
+        self.running.insert(number, queued);
         Some(number)
     }
 
@@ -355,6 +367,9 @@ impl Origin<'_, '_> {
         while let Some(frame) = self.pipe.pop().map_err(|Malformed| RelayAnswer::Silent)? {
             self.take(frame).await;
         }
+        if has_news {
+            self.doubts_at = self.doubts_at.max(Instant::now() + DOUBT);
+        }
         if has_news && !self.expects_more {
             self.queue.gather().await;
         }
@@ -401,6 +416,13 @@ impl Origin<'_, '_> {
                 self.errands.push(prepare.boxed());
             }
         }
+    }
+
+    fn doubt(&mut self) {
+        self.doubts_at = Instant::now() + TICK;
+        let cluster = &self.transactions.cluster;
+        let server = self.route.first_server().clone();
+        self.errands.push(async move { Errand::Doubted(cluster.avoid_if_stopped(&server).await) }.boxed());
     }
 
     /// Returns whether the origin should give up its session, long before the writer does.

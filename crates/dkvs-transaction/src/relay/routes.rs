@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dkvs_commands::transaction::WriterHeader;
 use dkvs_core::ring::servers::ServerName;
+use dkvs_driver::Driver;
 use dkvs_proto::message::relay::{LinkCall, RelayAnswer, RelayCall};
 use futures::future::{BoxFuture, ready};
 use futures::stream::FuturesUnordered;
@@ -17,6 +18,10 @@ use crate::hooks::NewDecoder;
 
 /// The direct route has this head start, so that a healthy writer gets only one probe.
 const HEAD_START: Duration = Duration::from_millis(20);
+
+/// After this long without an answer, a caller checks whether the server's port is closed. That tells much sooner than
+/// a silence that its process has ended.
+pub(super) const DOUBT: Duration = Duration::from_millis(10);
 
 /// A way to the writer of one term.
 #[derive(Clone)]
@@ -55,7 +60,7 @@ impl Transactions {
     ) -> BoxFuture<'static, RelayAnswer> {
         if let Ok(writer) = std::mem::take(&mut call.onward).parse() {
             let cluster = self.cluster.clone();
-            return async move { cluster.relay(&writer, call).await }.boxed();
+            return async move { send(&cluster, &writer, call).await }.boxed();
         }
         let mailbox = self.bundles.mailboxes.get(usize::from(call.db));
         match (mailbox.and_then(|mailbox| mailbox.sessions_of(call.term)), call.link) {
@@ -108,12 +113,15 @@ impl Transactions {
     ) -> impl Future<Output = RelayAnswer> + use<'_> {
         let onward = route.via.as_ref().map(|_| route.writer.to_string()).unwrap_or_default();
         let call = RelayCall { db: route.db, term: route.term, onward, link };
-        let server = route.via.as_ref().unwrap_or(&route.writer).clone();
-        async move { self.cluster.relay(&server, call).await }
+        let server = route.first_server().clone();
+        async move { send(&self.cluster, &server, call).await }
     }
 }
 
 impl Route {
+    pub(super) fn first_server(&self) -> &ServerName {
+        self.via.as_ref().unwrap_or(&self.writer)
+    }
     /// `None` if no server leads to the writer.
     fn direct(db: u8, header: &WriterHeader, version: u64) -> Option<Self> {
         Some(Self {
@@ -124,5 +132,21 @@ impl Route {
             writer: header.server.parse().ok()?,
             via: None,
         })
+    }
+}
+
+/// The calls of a link are often held, so only its origin knows when to have doubts.
+async fn send(cluster: &Driver, server: &ServerName, call: RelayCall) -> RelayAnswer {
+    if call.link.is_some() {
+        return cluster.relay(server, call).await;
+    }
+    let has_stopped = async {
+        sleep(DOUBT).await;
+        cluster.avoid_if_stopped(server).await
+    };
+    tokio::select! {
+        biased;
+        answer = cluster.relay(server, call) => answer,
+        true = has_stopped => RelayAnswer::Silent,
     }
 }

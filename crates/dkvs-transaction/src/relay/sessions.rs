@@ -34,8 +34,9 @@ use crate::writer::mailbox::Mailbox;
 pub(super) const SESSION_SILENCE_MAX: Duration = Duration::from_secs(600);
 
 /// The bytes of answers in a session's page: those of reads, and those of writes, which may be the only copy of a job.
+/// The longest element fits beside a full batch of others.
 const READS_LEN_MAX: usize = 256 << 10;
-const WRITES_LEN_MAX: usize = 8 << 20;
+const WRITES_LEN_MAX: usize = 10 << 20;
 
 /// The writer invites an origin that has sent three quarters of the commands of such a period, and at least so many.
 const LOAD_PERIOD: Duration = Duration::from_secs(10);
@@ -337,6 +338,10 @@ impl Sessions {
         state.links().any(|link| link.has_called_within(TICK))
     }
 
+    pub(crate) fn is_delivering(&self) -> bool {
+        self.state.lock().links().any(|link| link.is_delivering())
+    }
+
     /// Invites the busiest origin that still calls. Returns whether there is one.
     pub(crate) fn invite_successor(&self) -> bool {
         let state = self.state.lock();
@@ -393,7 +398,7 @@ impl Session {
         answer: &Bytes,
         link: u64,
     ) {
-        if has_written || pipeline.is_some() && answer.len() <= READS_LEN_MAX {
+        if has_written || pipeline.is_some() {
             self.answers
                 .lock()
                 .insert(number, KeptAnswer { pipeline, has_written, answer: answer.clone(), link });

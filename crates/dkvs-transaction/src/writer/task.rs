@@ -10,15 +10,15 @@ use futures::FutureExt;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
 
 use super::TICK;
-use crate::Transactions;
 use crate::jobs::{Done, Job, Transaction};
 use crate::purge::BACKGROUND_PAUSE;
 use crate::queue::Queue;
 use crate::queued::{Caller, QueuedTransaction};
-use crate::relay::OwnSession;
+use crate::relay::{OwnSession, Sessions};
+use crate::{RETRY_PAUSE, Transactions};
 
 /// How long a front end that stops waits for the claims of its successors.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
@@ -82,12 +82,18 @@ impl Transactions {
         last.load(Ordering::Relaxed)
     }
 
-    /// Invites other front ends to become the writers of this one's bundles, and waits a moment for them. So their
-    /// clients need not wait for a silence when this one stops.
     pub async fn hand_over(&self) {
         let all = self.bundles.mailboxes.iter().filter_map(|mailbox| mailbox.sessions.lock().clone());
-        let invited = Vec::from_iter(all.filter(|sessions| sessions.invite_successor()));
-        let _ = timeout(HAND_OVER_MAX, join_all(invited.iter().map(|sessions| sessions.until_ended()))).await;
+        let leave = async |sessions: Arc<Sessions>| {
+            if sessions.invite_successor() {
+                sessions.until_ended().await;
+            }
+            // A long answer may have no receipt.
+            while sessions.is_delivering() {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        let _ = timeout(HAND_OVER_MAX, join_all(all.map(leave))).await;
     }
 
     /// Makes the tasks of all bundles end once they are idle.
