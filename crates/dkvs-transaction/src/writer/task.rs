@@ -82,6 +82,8 @@ impl Transactions {
         last.load(Ordering::Relaxed)
     }
 
+    /// Invites other front ends to become the writers of this one's bundles. It waits a moment for their claims, and
+    /// until the origins have their answers. So their clients hardly notice when this one stops.
     pub async fn hand_over(&self) {
         let all = self.bundles.mailboxes.iter().filter_map(|mailbox| mailbox.sessions.lock().clone());
         let leave = async |sessions: Arc<Sessions>| {
