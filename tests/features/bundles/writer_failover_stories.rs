@@ -63,6 +63,38 @@ fn a_relayed_pipeline_counts_once_whenever_it_must_take_a_detour() {
 }
 
 #[test]
+fn a_long_read_before_a_write_keeps_its_reply_on_a_detour() {
+    for delay_ms in 0..=DELAY_MS_MAX {
+        play(async |scene| {
+            let mut redis = scene.connect(Seat::Origin);
+            assert_eq!(redis.run("SETRANGE long 299999 x").await, ":300000");
+            let failure = async {
+                sleep(Duration::from_millis(delay_ms)).await;
+                scene.cut(Seat::Origin, Seat::Writer);
+            };
+            let (replies, ()) = join!(redis.run("GET long; DEL long"), failure);
+            assert!(replies.starts_with("$300000 ") && replies.ends_with("x :1"), "after {delay_ms} ms");
+        });
+    }
+}
+
+#[test]
+#[ignore = "second tier"]
+fn the_longest_job_outlives_the_writer_that_has_popped_it_for_an_origin() {
+    play(async |scene| {
+        let push = r#"EVAL "return redis.call('RPUSH', KEYS[1], string.rep('x', 8388608))" 1 jobs"#;
+        assert_eq!(scene.run(Seat::Writer, push).await, ":1");
+        let mut redis = scene.connect(Seat::Origin);
+        let failure = async {
+            while scene.run(Seat::Writer, "LLEN jobs").await == ":1" {}
+            scene.kill(Seat::Writer);
+        };
+        let (reply, ()) = join!(redis.run("LPOP jobs"), failure);
+        assert!(reply.starts_with("$8388608 x"), "{reply:.80}");
+    });
+}
+
+#[test]
 fn the_clients_of_other_servers_go_on_within_a_second_after_the_writer_is_killed() {
     assert_others_go_on_within_a_second(|scene| scene.kill(Seat::Writer));
 }
