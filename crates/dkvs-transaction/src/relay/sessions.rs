@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,12 +26,16 @@ use super::Link;
 use crate::Transactions;
 use crate::batch::Member;
 use crate::hooks::NewDecoder;
+use crate::purge::BACKGROUND_PAUSE;
 use crate::queued::Caller;
 use crate::writer::TICK;
 use crate::writer::mailbox::Mailbox;
 
 /// A session is forgotten after this much silence.
 pub(super) const SESSION_SILENCE_MAX: Duration = Duration::from_secs(600);
+
+/// Even an idle writer has a barrier within this time.
+const UNCONFIRMED_MAX: Duration = BACKGROUND_PAUSE.saturating_add(Duration::from_secs(1));
 
 /// The bytes of answers in a session's page: those of reads, and those of writes, which may be the only copy of a job.
 /// The longest element fits beside a full batch of others.
@@ -51,8 +55,7 @@ pub(crate) struct Sessions {
     local_load: AtomicU64,
     /// Wakes the heartbeats.
     confirmed: Arc<Notify>,
-    /// Whether a probe waits for a barrier.
-    is_probed: AtomicBool,
+    confirmed_at: Mutex<Instant>,
     ended: CancellationToken,
 }
 
@@ -114,7 +117,7 @@ impl Sessions {
             state: Mutex::new(State { header, all, unopened: Vec::new(), period_start: Instant::now() }),
             local_load: AtomicU64::new(0),
             confirmed: Arc::default(),
-            is_probed: false.into(),
+            confirmed_at: Mutex::new(Instant::now()),
             ended: CancellationToken::new(),
         })
     }
@@ -153,23 +156,17 @@ impl Sessions {
     /// Lets the heartbeats go, because the owners have just shown that the term lasts. So a writer that is deposed, cut
     /// off or stuck falls silent.
     pub(crate) fn confirm(&self) {
+        *self.confirmed_at.lock() = Instant::now();
         self.confirmed.notify_waiters();
     }
 
-    /// Answers a probe after the next confirmation.
+    /// Answers a probe, unless the term has long gone without a confirmation.
     pub(super) async fn answer_probe(self: Arc<Self>) -> RelayAnswer {
         let confirmed = self.confirmed.notified();
-        self.is_probed.store(true, Ordering::Relaxed);
-        self.mailbox.wake();
-        match self.ended.run_until_cancelled(confirmed).await {
-            Some(()) => RelayAnswer::Open(Chunk::default()),
-            None => RelayAnswer::Ended,
+        if self.confirmed_at.lock().elapsed() > UNCONFIRMED_MAX {
+            self.ended.run_until_cancelled(confirmed).await;
         }
-    }
-
-    /// Whether a probe has arrived since the last call.
-    pub(crate) fn take_probes(&self) -> bool {
-        self.is_probed.swap(false, Ordering::Relaxed)
+        if self.has_ended() { RelayAnswer::Ended } else { RelayAnswer::Open(Chunk::default()) }
     }
 
     /// Passes a call to its link, which may be a new one.

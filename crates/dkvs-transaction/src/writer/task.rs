@@ -134,9 +134,6 @@ impl Transactions {
             queue.writer.waiters.wake_passed_over();
         }
         self.take_impatient(queue);
-        if queue.writer.term.as_ref().is_some_and(|term| term.sessions.take_probes()) {
-            queue.push_barrier();
-        }
     }
 
     /// A blocked command whose client has timed out tries a last time, behind the writes that have arrived by then.
