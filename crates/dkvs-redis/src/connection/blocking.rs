@@ -25,7 +25,7 @@ use dkvs_commands::{BlockingPop, Reply as OperationReply, StreamRead};
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_resp::Reply;
 use dkvs_transaction::Wait;
-use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::failure::Failure;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt, poll};
 use tokio::time::{Instant, sleep, timeout};
@@ -281,14 +281,11 @@ impl Connection {
         self.unless_closed(async { tried }).await
     }
 
-    /// Ends the wait at the writer, which may just have served the command.
+    /// Ends the wait at the writer, which may just have served the command. A nil needs this try's barrier: a writer
+    /// that is cut off cannot know that the keys are still empty.
     async fn try_last(&mut self, AtWriter { wait, tried }: AtWriter) -> Tried {
         wait.time_out();
-        match self.attend(tried).await {
-            // The command has found nothing before the outage, and has done nothing since.
-            Err(failure) if failure.kind() == FailureKind::Unavailable => Ok(None),
-            tried => tried,
-        }
+        self.attend(tried).await
     }
 
     /// Awaits `event` while the client is there, and sends it its invalidations. Returns `None` at the `deadline`.

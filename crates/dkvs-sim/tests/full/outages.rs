@@ -12,7 +12,7 @@ use crate::fleet::ask;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A client of server 0, whose front end has just written `page` twice. So its next commit needs no read.
+/// A client of server 0, whose front end has just written `page` twice. In a bundle it is the writer.
 async fn writer(fleet: &Fleet, db: u8) -> Result<DuplexStream> {
     // After its start, a front end is more patient.
     sleep(15 * SECOND).await;
@@ -26,6 +26,14 @@ async fn writer(fleet: &Fleet, db: u8) -> Result<DuplexStream> {
 
 fn link(fleet: &Fleet, link: Link) {
     fleet.divide(|server| server == 0, link);
+}
+
+/// Cuts server 0 off between the read and the commit of a transaction that begins now.
+async fn cut_after_read(fleet: &Fleet) {
+    let delay = Duration::from_millis(20);
+    link(fleet, Link::Far(delay));
+    sleep(3 * delay).await;
+    link(fleet, Link::Cut);
 }
 
 /// Sends commands. Returns the first words of the replies, once the server has closed the connection.
@@ -103,11 +111,14 @@ fn a_read_that_shares_its_commit_with_a_pop_does_not_wait_with_it() -> Result<()
     })
 }
 
-/// The first words of the replies to a pipeline in a bundle, which arrives at the start of an outage.
-fn replies_after_outage(commands: &str, outage: Duration) -> Result<String> {
+/// The first words of the replies to a pipeline in a bundle, which arrives at the start of an outage. Its `first` part
+/// comes a moment earlier, and so has a commit of its own.
+fn replies_after_outage(first: &str, commands: &str, outage: Duration) -> Result<String> {
     run(3, async |fleet| {
         let redis = &mut writer(fleet, 16).await?;
         link(fleet, Link::Cut);
+        redis.write_all(first.as_bytes()).await?;
+        sleep(SECOND / 100).await;
         let heal = async {
             sleep(outage).await;
             link(fleet, Link::Whole);
@@ -119,13 +130,12 @@ fn replies_after_outage(commands: &str, outage: Duration) -> Result<String> {
 
 #[test]
 fn a_pipeline_waits_as_a_whole() -> Result<()> {
-    for (commands, expected) in [
-        ("GETDEL page; EXISTS page", "$1 1 :0 +OK"),
-        ("EXISTS page; GETDEL page", ":1 $1 1 +OK"),
-        // The second command needs the time, so it cannot share the first one's commit.
-        ("INCR page; EXPIRE page 100", ":2 :1 +OK"),
+    for (first, commands, expected) in [
+        ("", "GETDEL page; EXISTS page", "$1 1 :0 +OK"),
+        ("", "EXISTS page; GETDEL page", ":1 $1 1 +OK"),
+        ("INCR page\r\n", "EXPIRE page 100", ":2 :1 +OK"),
     ] {
-        assert_eq!(replies_after_outage(commands, 2 * SECOND)?, expected, "{commands}");
+        assert_eq!(replies_after_outage(first, commands, 2 * SECOND)?, expected, "{commands}");
     }
     Ok(())
 }
@@ -134,7 +144,7 @@ fn a_pipeline_waits_as_a_whole() -> Result<()> {
 fn a_failure_does_not_hide_a_later_write_of_its_pipeline() -> Result<()> {
     // One of these outages ends after the first write has given up, and before the second one does.
     let outages = (11..=17).map(|halves| halves * SECOND / 2);
-    let replies = outages.map(|outage| replies_after_outage("SET seen 1; GETEX page EX 100", outage));
+    let replies = outages.map(|outage| replies_after_outage("SET seen 1\r\n", "GETEX page EX 100", outage));
     let mut replies = replies.collect::<Result<Vec<_>>>()?;
     replies.dedup();
     assert_eq!(replies, ["+OK $1 1 +OK", "-UNKNOWN $1 1 +OK", ""]);
@@ -157,9 +167,8 @@ fn a_failure_does_not_make_a_client_repeat_an_earlier_write_of_its_pipeline() ->
 fn a_script_that_replies_with_a_status_does_not_wait_for_its_register() -> Result<()> {
     run(3, async |fleet| {
         let redis = &mut writer(fleet, 101).await?;
-        link(fleet, Link::Cut);
         let reply = timeout(3 * SECOND, ask(redis, "EVAL \"return redis.call('SET', KEYS[1], 2)\" 1 page"));
-        let reply = reply.await??;
+        let reply = tokio::join!(cut_after_read(fleet), reply).1??;
         assert!(reply.starts_with("-UNKNOWN"), "{reply}");
         Ok(())
     })
@@ -177,10 +186,10 @@ fn a_pop_that_finds_nothing_is_never_unknown() -> Result<()> {
             ask(worker, pop).await?;
             assert_eq!(ask(worker, &push).await?, ":1");
             assert_eq!(ask(worker, &push).await?, ":2");
-            link(fleet, Link::Cut);
             // The pop shares its commit with the writes around it.
             let commands = format!("{delete}; {pop}; {push}; QUIT");
-            assert_eq!(until_closed(worker, &commands).await?, "-UNKNOWN -TRYAGAIN -UNKNOWN +OK", "{pop}");
+            let ((), replies) = tokio::join!(cut_after_read(fleet), until_closed(worker, &commands));
+            assert_eq!(replies?, "-UNKNOWN -TRYAGAIN -UNKNOWN +OK", "{pop}");
             Ok(())
         })?;
     }
