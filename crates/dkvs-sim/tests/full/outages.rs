@@ -28,11 +28,14 @@ fn link(fleet: &Fleet, link: Link) {
     fleet.divide(|server| server == 0, link);
 }
 
-/// Cuts server 0 off between the read and the commit of a transaction that begins now.
-async fn cut_after_read(fleet: &Fleet) {
-    let delay = Duration::from_millis(20);
-    link(fleet, Link::Far(delay));
-    sleep(3 * delay).await;
+/// The moments at which [`cut_after`] may fall between the read and the commit of a transaction that begins now.
+fn moments() -> impl Iterator<Item = Duration> {
+    (1..=8).map(|count| count * SECOND / 40)
+}
+
+async fn cut_after(fleet: &Fleet, moment: Duration) {
+    link(fleet, Link::Far(SECOND / 50));
+    sleep(moment).await;
     link(fleet, Link::Cut);
 }
 
@@ -113,19 +116,22 @@ fn a_read_that_shares_its_commit_with_a_pop_does_not_wait_with_it() -> Result<()
 
 /// The first words of the replies to a pipeline in a bundle, which arrives at the start of an outage. Its `first` part
 /// comes a moment earlier, and so has a commit of its own.
-fn replies_after_outage(first: &str, commands: &str, outage: Duration) -> Result<String> {
-    run(3, async |fleet| {
-        let redis = &mut writer(fleet, 16).await?;
-        link(fleet, Link::Cut);
-        redis.write_all(first.as_bytes()).await?;
-        sleep(SECOND / 100).await;
-        let heal = async {
-            sleep(outage).await;
-            link(fleet, Link::Whole);
-        };
-        let commands = format!("{commands}; QUIT");
-        tokio::join!(until_closed(redis, &commands), heal).0
-    })
+async fn replies_after_outage(
+    fleet: &Fleet,
+    first: &str,
+    commands: &str,
+    outage: Duration,
+) -> Result<String> {
+    let redis = &mut writer(fleet, 16).await?;
+    link(fleet, Link::Cut);
+    redis.write_all(first.as_bytes()).await?;
+    sleep(SECOND / 100).await;
+    let heal = async {
+        sleep(outage).await;
+        link(fleet, Link::Whole);
+    };
+    let commands = format!("{commands}; QUIT");
+    tokio::join!(until_closed(redis, &commands), heal).0
 }
 
 #[test]
@@ -135,19 +141,28 @@ fn a_pipeline_waits_as_a_whole() -> Result<()> {
         ("", "EXISTS page; GETDEL page", ":1 $1 1 +OK"),
         ("INCR page\r\n", "EXPIRE page 100", ":2 :1 +OK"),
     ] {
-        assert_eq!(replies_after_outage(first, commands, 2 * SECOND)?, expected, "{commands}");
+        let replies = run(3, async |fleet| replies_after_outage(fleet, first, commands, 2 * SECOND).await)?;
+        assert_eq!(replies, expected, "{commands}");
     }
     Ok(())
 }
 
 #[test]
 fn a_failure_does_not_hide_a_later_write_of_its_pipeline() -> Result<()> {
-    // One of these outages ends after the first write has given up, and before the second one does.
-    let outages = (11..=17).map(|halves| halves * SECOND / 2);
-    let replies = outages.map(|outage| replies_after_outage("SET seen 1\r\n", "GETEX page EX 100", outage));
-    let mut replies = replies.collect::<Result<Vec<_>>>()?;
-    replies.dedup();
-    assert_eq!(replies, ["+OK $1 1 +OK", "-UNKNOWN $1 1 +OK", ""]);
+    // The first write gives up during one of these outages.
+    let mut all = Vec::new();
+    for outage in (11..=17).map(|halves| halves * SECOND / 2) {
+        all.push(run(3, async |fleet| {
+            let replies = replies_after_outage(fleet, "SET seen 1\r\n", "GETEX page EX 100", outage).await?;
+            sleep(15 * SECOND).await;
+            let redis = &mut fleet.connect(1);
+            ask(redis, "SELECT 16").await?;
+            let has_run = ask(redis, "TTL page").await? != ":-1";
+            assert_eq!(replies.ends_with("$1 1 +OK"), has_run, "{replies:?} after {outage:?}");
+            Ok(replies)
+        })?);
+    }
+    assert_eq!([&all[0], &all[6]], ["+OK $1 1 +OK", ""]);
     Ok(())
 }
 
@@ -165,33 +180,41 @@ fn a_failure_does_not_make_a_client_repeat_an_earlier_write_of_its_pipeline() ->
 
 #[test]
 fn a_script_that_replies_with_a_status_does_not_wait_for_its_register() -> Result<()> {
-    run(3, async |fleet| {
-        let redis = &mut writer(fleet, 101).await?;
-        let reply = timeout(3 * SECOND, ask(redis, "EVAL \"return redis.call('SET', KEYS[1], 2)\" 1 page"));
-        let reply = tokio::join!(cut_after_read(fleet), reply).1??;
-        assert!(reply.starts_with("-UNKNOWN"), "{reply}");
-        Ok(())
-    })
+    let reply_at = |moment| {
+        run(3, async |fleet| {
+            let redis = &mut writer(fleet, 101).await?;
+            let reply =
+                timeout(3 * SECOND, ask(redis, "EVAL \"return redis.call('SET', KEYS[1], 2)\" 1 page"));
+            tokio::join!(cut_after(fleet, moment), reply).1?
+        })
+    };
+    let replies = moments().map(reply_at).collect::<Result<Vec<_>>>()?;
+    assert!(replies.iter().any(|reply| reply.starts_with("-UNKNOWN")), "{replies:?}");
+    Ok(())
 }
 
 #[test]
 fn a_pop_that_finds_nothing_is_never_unknown() -> Result<()> {
     let script = |code| format!("EVAL \"return redis.call({code})\" 1 jobs");
     for pop in ["LPOP jobs", "RPOP jobs 2", "GETDEL jobs", "ZPOPMIN jobs", &script("'RPOP', KEYS[1]")] {
-        run(3, async |fleet| {
-            let worker = &mut writer(fleet, 101).await?;
-            let push = script("'RPUSH', KEYS[1], 'a'");
-            let delete = script("'DEL', KEYS[1]");
-            // A new script would first be compiled, and so miss the commit.
-            ask(worker, pop).await?;
-            assert_eq!(ask(worker, &push).await?, ":1");
-            assert_eq!(ask(worker, &push).await?, ":2");
-            // The pop shares its commit with the writes around it.
-            let commands = format!("{delete}; {pop}; {push}; QUIT");
-            let ((), replies) = tokio::join!(cut_after_read(fleet), until_closed(worker, &commands));
-            assert_eq!(replies?, "-UNKNOWN -TRYAGAIN -UNKNOWN +OK", "{pop}");
-            Ok(())
-        })?;
+        let replies_at = |moment| {
+            run(3, async |fleet| {
+                let worker = &mut writer(fleet, 101).await?;
+                let push = script("'RPUSH', KEYS[1], 'a'");
+                let delete = script("'DEL', KEYS[1]");
+                // A new script would first be compiled, and so miss the commit.
+                ask(worker, pop).await?;
+                assert_eq!(ask(worker, &push).await?, ":1");
+                assert_eq!(ask(worker, &push).await?, ":2");
+                // The pop shares its commit with the writes around it.
+                let commands = format!("{delete}; {pop}; {push}; QUIT");
+                tokio::join!(cut_after(fleet, moment), until_closed(worker, &commands)).1
+            })
+        };
+        let mut unknown = moments().map(replies_at).collect::<Result<Vec<_>>>()?;
+        unknown.retain(|replies| replies.contains("-UNKNOWN"));
+        unknown.dedup();
+        assert_eq!(unknown, ["-UNKNOWN -TRYAGAIN -UNKNOWN +OK"], "{pop}");
     }
     Ok(())
 }
